@@ -57,12 +57,14 @@ impl ApiClient {
         let token = credential
             .map(|text| text.split_once(':').map_or(text, |(_, token)| token).trim())
             .filter(|token| !token.is_empty());
+
         let mut headers = HeaderMap::new();
         let accept = match kind {
             ForgeKind::GitHub => "application/vnd.github+json",
             ForgeKind::GitLab | ForgeKind::Gitea => "application/json",
         };
         headers.insert("accept", HeaderValue::from_static(accept));
+
         if let Some(token) = token {
             let scheme = if kind == ForgeKind::Gitea { "token" } else { "Bearer" };
             let mut value = HeaderValue::try_from(format!("{scheme} {token}")).map_err(|_| {
@@ -76,6 +78,7 @@ impl ApiClient {
             value.set_sensitive(true);
             headers.insert("authorization", value);
         }
+
         let budget = TokenBudget::new(&base, token);
         Ok(Self { kind, base, token: token.map(str::to_owned), headers, budget })
     }
@@ -96,6 +99,7 @@ impl ApiClient {
         let mut headers = self.headers.clone();
         headers.extend(etag.map(|etag| (http::header::IF_NONE_MATCH, etag)));
         self.admit(operation, &method)?;
+
         let mut redirects = 0;
         loop {
             let body = body.map(Value::to_string);
@@ -105,12 +109,13 @@ impl ApiClient {
                     let cause = format!("{}: {cause}", self.base.origin().ascii_serialization());
                     ForgeError::new(operation, cause, NETWORK_REMEDY)
                 })?;
+
             if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
                 return Ok(response);
             }
             match redirect_target(&method, &url, &response) {
                 Some(target) if redirects < REDIRECTS_MAX => url = target,
-                _ => return Err(self.refusal(operation, &response)),
+                _ => return Err(self.response_error(operation, &response)),
             }
             redirects += 1;
         }
@@ -137,16 +142,18 @@ impl ApiClient {
         })
     }
 
-    fn refusal(&self, operation: &str, response: &HttpResponse) -> ForgeError {
+    fn response_error(&self, operation: &str, response: &HttpResponse) -> ForgeError {
         let mut cause = format!("{} answered {}", self.kind, response.status);
         let message = quote(&error_message(response), self.token.as_deref());
         if !message.is_empty() {
             cause = format!("{cause}: {message}");
         }
+
         if let Some(wait) = requested_wait(response) {
             self.budget.pause(wait);
             return ForgeError::rate_limited(operation, cause, wait);
         }
+
         let status = response.status.as_u16();
         let (remedy, is_permanent) = match status {
             300..=399 => ("set the repository's URL and --api to its current address", false),
@@ -183,10 +190,11 @@ fn error_message(response: &HttpResponse) -> String {
         let text = String::from_utf8_lossy(&response.body);
         return if text.trim_start().starts_with('<') { String::new() } else { text.into_owned() };
     };
+
     let parts = ["message", "error", "error_description", "errors"].map(|key| match &json[key] {
         Value::Null => None,
         Value::String(text) => Some(text.clone()),
-        other => Some(other.to_string()),
+        value => Some(value.to_string()),
     });
     parts.into_iter().flatten().collect::<Vec<_>>().join(": ")
 }

@@ -25,7 +25,7 @@ pub struct Forge {
     repository: String,
     pages: PageReader,
     /// The ID of the token's user, once known.
-    own_user: OnceLock<u64>,
+    token_user_id: OnceLock<u64>,
 }
 
 impl Forge {
@@ -41,7 +41,7 @@ impl Forge {
             repository: repository_path(kind, &api, repository_url)?,
             api: ApiClient::new(kind, api, token)?,
             pages: PageReader::default(),
-            own_user: OnceLock::new(),
+            token_user_id: OnceLock::new(),
         })
     }
 
@@ -51,6 +51,7 @@ impl Forge {
             Err(error) if self.api.kind == ForgeKind::Gitea && error.has_status(404) => error,
             result => return result,
         };
+
         // Gitea also answers 404 for a repository that cannot have pull requests.
         let repository = self.api.get::<Value>("read the repository", &self.repository).await;
         let Ok(repository) = repository else { return Err(error) };
@@ -60,25 +61,30 @@ impl Forge {
         {
             return Ok(Vec::new());
         }
+
         // The repository counts as empty until a moment after its first push.
         self.list_pull_requests().await
     }
 
     async fn list_pull_requests(&self) -> Result<Vec<PullRequest>, ForgeError> {
-        let (kind, operation) = (self.api.kind, "list the open pull requests");
+        let kind = self.api.kind;
+        let operation = "list the open pull requests";
         // Oldest first, so that a new pull request changes only the last page.
-        let list = match kind {
+        let list_query = match kind {
             ForgeKind::GitHub => "pulls?state=open&sort=created&direction=asc",
             ForgeKind::GitLab => "merge_requests?state=opened&order_by=created_at&sort=asc",
             ForgeKind::Gitea => "pulls?state=open&sort=oldest",
         };
-        let path = format!("{}/{list}", self.repository);
+        let path = format!("{}/{list_query}", self.repository);
+
         Ok(if kind == ForgeKind::GitLab {
-            let all: Vec<MergeRequestJson> = self.pages.list(&self.api, operation, &path).await?;
-            all.into_iter().filter_map(MergeRequestJson::into_pull_request).collect()
+            let merge_requests: Vec<MergeRequestJson> =
+                self.pages.list(&self.api, operation, &path).await?;
+            merge_requests.into_iter().filter_map(MergeRequestJson::into_pull_request).collect()
         } else {
-            let all: Vec<PullRequestJson> = self.pages.list(&self.api, operation, &path).await?;
-            all.into_iter().filter_map(|pull| pull.into_pull_request(kind)).collect()
+            let pull_requests: Vec<PullRequestJson> =
+                self.pages.list(&self.api, operation, &path).await?;
+            pull_requests.into_iter().filter_map(|pull| pull.into_pull_request(kind)).collect()
         })
     }
 
@@ -87,12 +93,15 @@ impl Forge {
         if comment.author_id == 0 {
             return Ok(false);
         }
-        let (kind, name) = (self.api.kind, encode_segment(&comment.author));
+
+        let kind = self.api.kind;
+        let name = encode_segment(&comment.author);
         let path = if kind == ForgeKind::GitLab {
             format!("{}/members/all/{}", self.repository, comment.author_id)
         } else {
             format!("{}/collaborators/{name}/permission", self.repository)
         };
+
         match self.api.get::<Value>(&format!("read the permissions of {name}"), &path).await {
             Ok(member) if kind == ForgeKind::GitLab => Ok(member["state"] == "active"
                 && member["access_level"].as_u64() >= Some(GITLAB_DEVELOPER)),
@@ -116,9 +125,11 @@ impl Forge {
         if !error.has_status(404) && !is_gitea_500 {
             return error;
         }
-        let (operation, path) = ("check for a deletion", format!("{}/{object}", self.repository));
-        let found = self.api.get::<Value>(operation, &path).await;
-        if found.is_err_and(|error| error.has_status(404))
+
+        let operation = "check for a deletion";
+        let path = format!("{}/{object}", self.repository);
+        let lookup = self.api.get::<Value>(operation, &path).await;
+        if lookup.is_err_and(|error| error.has_status(404))
             && self.api.get::<Value>(operation, &self.repository).await.is_ok()
         {
             let remedy = "none is needed if the commit or the pull request was deleted";

@@ -22,6 +22,7 @@ pub fn guess_forge(url: &str) -> Option<ForgeKind> {
 pub fn default_api(kind: ForgeKind, url: &str) -> Result<String, ForgeError> {
     let CloneUrl { host, http_origin, segments } = CloneUrl::parse(url)?;
     let origin = http_origin.unwrap_or_else(|| format!("https://{host}"));
+
     Ok(match (kind, host.as_str()) {
         (ForgeKind::GitHub, "github.com" | "www.github.com" | "ssh.github.com") => {
             "https://api.github.com".to_owned()
@@ -47,6 +48,7 @@ pub(crate) fn parse_api(api: &str) -> Result<Url, ForgeError> {
             && url.query().is_none()
             && url.fragment().is_none()
     };
+
     Url::parse(api).ok().filter(is_valid).ok_or_else(|| {
         let cause = "it must be an http or https URL without a user, password or query";
         let remedy = "give --api a URL such as https://git.example.com/api/v1";
@@ -60,10 +62,12 @@ pub(crate) fn repository_path(kind: ForgeKind, api: &Url, url: &str) -> Result<S
     if kind != ForgeKind::GitLab {
         return Ok(format!("repos/{}", segments[segments.len() - 2..].join("/")));
     }
+
     // Groups nest, so only the API URL tells how much of an HTTP path is GitLab's own sub-path.
     let root = api.path().trim_end_matches('/').strip_suffix("/api/v4").unwrap_or_default();
     let path = format!("/{}", segments.join("/"));
-    let below_root = path.strip_prefix(&format!("{root}/")).filter(|_| http_origin.is_some());
+    let below_root =
+        if http_origin.is_some() { path.strip_prefix(&format!("{root}/")) } else { None };
     Ok(format!("projects/{}", below_root.unwrap_or(&path[1..]).replace('/', "%2F")))
 }
 
@@ -94,18 +98,20 @@ impl CloneUrl {
             Url::parse(text).ok()?
         } else {
             // The scp style, `[USER@]HOST:PATH`. An IPv6 host is in brackets.
-            let colon = text.find("]:").map(|at| at + 1).or_else(|| text.find(':'))?;
+            let colon = text.find("]:").map(|bracket| bracket + 1).or_else(|| text.find(':'))?;
             let (host, path) = (&text[..colon], &text[colon + 1..]);
             if host.contains('/') {
                 return None;
             }
             Url::parse(&format!("ssh://{host}/{path}")).ok()?
         };
+
         let http_origin = match url.scheme() {
             "http" | "https" => Some(url.origin().ascii_serialization()),
             "ssh" => None,
             _ => return None,
         };
+
         let path = url.path().trim_end_matches('/');
         let path = path.strip_suffix(".git").unwrap_or(path);
         let segments: Vec<_> =

@@ -34,6 +34,7 @@ pub async fn send_signed(
 ) -> Result<(), ForgeError> {
     let body = body.to_string();
     let signature = sign_standard(key, id, now_s, body.as_bytes());
+
     let mut headers = HeaderMap::new();
     headers.insert("webhook-timestamp", now_s.into());
     for (name, value) in [("webhook-id", id), ("webhook-signature", &signature)] {
@@ -43,6 +44,7 @@ pub async fn send_signed(
         })?;
         headers.insert(name, value);
     }
+
     post(url, headers, body).await
 }
 
@@ -51,6 +53,7 @@ async fn post(url: &str, headers: HeaderMap, body: String) -> Result<(), ForgeEr
     let url = url.ok_or_else(|| {
         ForgeError::new(OPERATION, "the secret is not an http or https URL", URL_REMEDY)
     })?;
+
     let response =
         transport::send(Method::POST, url.clone(), headers, Some(body)).await.map_err(|cause| {
             ForgeError::new(OPERATION, quote(&cause, url.host_str()), NETWORK_REMEDY)
@@ -58,6 +61,7 @@ async fn post(url: &str, headers: HeaderMap, body: String) -> Result<(), ForgeEr
     if response.status.is_success() {
         return Ok(());
     }
+
     let mut cause = format!("the receiver answered {}", response.status);
     if let Some(code) = error_code(&response, &url) {
         cause = format!("{cause}: {code}");
@@ -65,6 +69,7 @@ async fn post(url: &str, headers: HeaderMap, body: String) -> Result<(), ForgeEr
     if let Some(wait) = requested_wait(&response) {
         return Err(ForgeError::rate_limited(OPERATION, cause, wait));
     }
+
     Err(match response.status.as_u16() {
         400 | 413 | 415 | 422 => {
             ForgeError::new(OPERATION, cause, "check that the receiver accepts this format")
@@ -79,6 +84,7 @@ async fn post(url: &str, headers: HeaderMap, body: String) -> Result<(), ForgeEr
 /// quoted, because error pages often repeat the request's path.
 fn error_code<'a>(response: &'a HttpResponse, url: &Url) -> Option<&'a str> {
     let code = std::str::from_utf8(&response.body).ok()?.trim();
-    let is_code = code.len() <= 64 && code.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
+    let is_code =
+        code.len() <= 64 && code.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
     (is_code && !url.as_str().contains(code)).then_some(code)
 }

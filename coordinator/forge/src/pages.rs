@@ -53,27 +53,31 @@ impl PageReader {
         path: &str,
     ) -> Result<Vec<T>, ForgeError> {
         let mut items = BTreeMap::new();
-        let mut add = |page: &Page<T>| {
+        let mut add_items = |page: &Page<T>| {
             items.extend(page.items.iter().map(|item| (item.key(), item.clone())));
         };
-        let (mut count, mut bytes) = (0, 0);
+
+        let mut page_count = 0;
+        let mut total_bytes = 0;
         loop {
-            count += 1;
-            let page = self.page(api, operation, path, count).await?;
-            add(&page);
-            bytes += page.bytes;
+            page_count += 1;
+            let page = self.page(api, operation, path, page_count).await?;
+            add_items(&page);
+            total_bytes += page.bytes;
+
             if !page.has_next {
                 break;
             }
-            if count == PAGES_MAX || bytes > BYTES_MAX {
-                let cause = format!("the list is too long: it continues after page {count}");
+            if page_count == PAGES_MAX || total_bytes > BYTES_MAX {
+                let cause = format!("the list is too long: it continues after page {page_count}");
                 let remedy = "close pull requests or delete comments that are no longer needed";
                 return Err(ForgeError::new(operation, cause, remedy));
             }
         }
+
         // A removal during the reading moves an unread item to a page that was already read.
-        for number in (1..count).rev() {
-            add(&*self.page(api, operation, path, number).await?);
+        for number in (1..page_count).rev() {
+            add_items(&*self.page(api, operation, path, number).await?);
         }
         Ok(items.into_values().collect())
     }
@@ -89,19 +93,22 @@ impl PageReader {
             if api.kind == ForgeKind::Gitea { ("limit", 50) } else { ("per_page", 100) };
         let separator = if path.contains('?') { '&' } else { '?' };
         let path = format!("{path}{separator}{size_key}={size}&page={number}");
-        let (etag, cached) = self.cached::<T>(&path).unzip();
+
+        let (etag, cached_page) = self.cached::<T>(&path).unzip();
         let request = ApiRequest::new(operation, Method::GET, &path).if_none_match(etag);
         let response = api.send(request).await?;
         if response.status == StatusCode::NOT_MODIFIED {
             let cause = "the server answered 304 to an unconditional request";
-            return cached.ok_or_else(|| ForgeError::new(operation, cause, API_REMEDY));
+            return cached_page.ok_or_else(|| ForgeError::new(operation, cause, API_REMEDY));
         }
+
         let items: Vec<T> = api.parse(operation, &response)?;
         let has_next = response.header("link").is_some_and(|link| link.contains("rel=\"next\""))
             || response.header("x-next-page").is_some_and(|page| !page.is_empty())
             // A full page keeps its ETag when a further page appears. Gitea sends no ETags, and
             // returns all comments for every page number.
             || (api.kind != ForgeKind::Gitea && items.len() == size);
+
         let page = Arc::new(Page { items, bytes: response.body.len(), has_next });
         if let Some(etag) = response.headers.get("etag") {
             self.store(
@@ -114,13 +121,13 @@ impl PageReader {
 
     fn cached<T: ListItem>(&self, path: &str) -> Option<(HeaderValue, Arc<Page<T>>)> {
         let cache = self.lock();
-        let cached = cache.get(path)?;
-        Some((cached.etag.clone(), Arc::clone(&cached.page).downcast().ok()?))
+        let entry = cache.get(path)?;
+        Some((entry.etag.clone(), Arc::clone(&entry.page).downcast().ok()?))
     }
 
     fn store(&self, path: String, page: CachedPage) {
         let mut cache = self.lock();
-        let bytes: usize = cache.values().map(|cached| cached.bytes).sum();
+        let bytes: usize = cache.values().map(|entry| entry.bytes).sum();
         // Most entries then belong to closed pull requests. The rest cost one request each.
         if cache.len() >= CACHED_PAGES_MAX || bytes > BYTES_MAX {
             cache.clear();

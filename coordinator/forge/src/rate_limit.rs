@@ -22,11 +22,13 @@ const WRITE_HISTORY: Duration = Duration::from_secs(3601);
 /// Returns how long to wait if this failed response reports a rate limit.
 pub(crate) fn requested_wait(response: &HttpResponse) -> Option<Duration> {
     let header = |name| response.header(name);
-    let date = |text: &str| Some(DateTimeParser::new().parse_timestamp(text).ok()?.as_second());
+    let parse_date =
+        |text: &str| Some(DateTimeParser::new().parse_timestamp(text).ok()?.as_second());
     // The server's clock is the reference for its reset times.
-    let now_s = header("date").and_then(date).unwrap_or_else(|| Timestamp::now().as_second());
+    let now_s = header("date").and_then(parse_date).unwrap_or_else(|| Timestamp::now().as_second());
     let retry_after = header("retry-after")
-        .and_then(|text| text.parse::<i64>().ok().or_else(|| Some(date(text)? - now_s)));
+        .and_then(|text| text.parse::<i64>().ok().or_else(|| Some(parse_date(text)? - now_s)));
+
     let remaining = header("x-ratelimit-remaining").or_else(|| header("ratelimit-remaining"));
     let body = String::from_utf8_lossy(&response.body);
     let is_limited = match response.status.as_u16() {
@@ -36,13 +38,19 @@ pub(crate) fn requested_wait(response: &HttpResponse) -> Option<Duration> {
         503 => retry_after.is_some(),
         _ => false,
     };
+
     // While requests remain, the reset time belongs to a limit other than the exceeded one.
-    let reset = header("x-ratelimit-reset")
-        .or_else(|| header("ratelimit-reset"))
-        .filter(|_| remaining.is_none_or(|remaining| remaining == "0"))
+    let is_exhausted = remaining.is_none_or(|remaining| remaining == "0");
+    let reset_header = if is_exhausted {
+        header("x-ratelimit-reset").or_else(|| header("ratelimit-reset"))
+    } else {
+        None
+    };
+    let reset = reset_header
         .and_then(|text| text.parse::<i64>().ok())
         // Forges send Unix time, and proxies that follow the IETF draft send seconds to wait.
         .map(|reset| if reset > 1_000_000_000 { reset - now_s } else { reset });
+
     let seconds = retry_after.or(reset).unwrap_or(WAIT_DEFAULT_S).clamp(1, WAIT_MAX_S);
     is_limited.then(|| Duration::from_secs(seconds.unsigned_abs()))
 }
@@ -86,14 +94,16 @@ struct TokenUsage {
 
 impl TokenUsage {
     fn admit(&mut self, is_write: bool, now: Instant) -> Result<(), Duration> {
-        self.writes.retain(|&at| at + WRITE_HISTORY > now);
-        let window_ends =
-            WRITE_LIMITS.iter().filter(|_| is_write).filter_map(|&(count, window)| {
-                Some(self.writes[self.writes.len().checked_sub(count)?] + window)
-            });
-        if let Some(until) = window_ends.chain(self.paused_until).max().filter(|&at| at > now) {
+        self.writes.retain(|&written_at| written_at + WRITE_HISTORY > now);
+
+        let limits: &[_] = if is_write { &WRITE_LIMITS } else { &[] };
+        let window_ends = limits.iter().filter_map(|&(count, window)| {
+            Some(self.writes[self.writes.len().checked_sub(count)?] + window)
+        });
+        if let Some(until) = window_ends.chain(self.paused_until).max().filter(|&end| end > now) {
             return Err(until - now);
         }
+
         if is_write {
             self.writes.push_back(now);
         }
@@ -102,7 +112,7 @@ impl TokenUsage {
 
     fn is_current(&self, now: Instant) -> bool {
         self.paused_until > Some(now)
-            || self.writes.back().is_some_and(|&at| at + WRITE_HISTORY > now)
+            || self.writes.back().is_some_and(|&written_at| written_at + WRITE_HISTORY > now)
     }
 }
 

@@ -27,19 +27,22 @@ pub fn verify_webhook(secret: &[u8], headers: &HeaderMap, body: &[u8]) -> Result
     let header = |name| headers.get(name).map(|value| value.as_bytes());
     let is_body_mac =
         |text: &[u8]| hex::decode(text).is_ok_and(|mac| hmac::verify(&key, body, &mac).is_ok());
+
     let proofs = [
-        header("x-hub-signature-256").map(|v| v.strip_prefix(b"sha256=").is_some_and(is_body_mac)),
+        header("x-hub-signature-256")
+            .map(|value| value.strip_prefix(b"sha256=").is_some_and(is_body_mac)),
         header("x-gitea-signature").or_else(|| header("x-forgejo-signature")).map(is_body_mac),
         // Comparing MACs hides both the content and the length of the secret.
         header("x-gitlab-token")
             .map(|token| hmac::verify(&key, token, hmac::sign(&key, secret).as_ref()).is_ok()),
-        header("webhook-signature").map(|list| {
+        header("webhook-signature").map(|signatures| {
             let id_and_time = header("webhook-id").zip(header("webhook-timestamp"));
             id_and_time.is_some_and(|(id, time)| {
-                has_standard_signature(list, secret, &signed_content(id, time, body))
+                has_standard_signature(signatures, secret, &signed_content(id, time, body))
             })
         }),
     ];
+
     if proofs.iter().all(Option::is_none) {
         return Err(WebhookError::Missing);
     }
@@ -55,9 +58,10 @@ pub(crate) fn sign_standard(secret: &[u8], id: &str, time_s: u64, body: &[u8]) -
     format!("v1,{}", STANDARD.encode(hmac::sign(&standard_key(secret), &content)))
 }
 
-fn has_standard_signature(list: &[u8], secret: &[u8], content: &[u8]) -> bool {
+fn has_standard_signature(signatures: &[u8], secret: &[u8], content: &[u8]) -> bool {
     let key = standard_key(secret);
-    list.split(|&byte| byte == b' ')
+    signatures
+        .split(|&byte| byte == b' ')
         .filter_map(|entry| STANDARD.decode(entry.strip_prefix(b"v1,")?).ok())
         .take(SIGNATURES_MAX)
         .any(|mac| hmac::verify(&key, content, &mac).is_ok())

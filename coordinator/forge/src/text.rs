@@ -29,17 +29,19 @@ pub(crate) fn fit_comment(kind: ForgeKind, marker: &str, body: &str) -> String {
 
 /// Returns the status with each field changed as far as needed for the forge to accept it.
 pub(crate) fn fit_status(kind: ForgeKind, status: &CommitStatus) -> CommitStatus {
-    let clean = |text: &str| match kind {
+    let sanitize = |text: &str| match kind {
         // GitHub refuses characters that take four bytes in UTF-8.
         ForgeKind::GitHub => one_line(text).replace(|c: char| c.len_utf8() == 4, "\u{fffd}"),
         ForgeKind::GitLab | ForgeKind::Gitea => one_line(text),
     };
-    let mut context = clean(&status.context);
+
+    let mut context = sanitize(&status.context);
     if context != status.context || context.chars().count() > FIELD_CHARS_MAX {
         // The hash keeps different contexts different.
         let hash = hex::encode(&digest(&SHA256, status.context.as_bytes()).as_ref()[..8]);
         context = format!("{} {hash}", shorten(&context, FIELD_CHARS_MAX - hash.len() - 1));
     }
+
     let description_max = if kind == ForgeKind::GitHub { 140 } else { FIELD_CHARS_MAX };
     let is_accepted = |link: &String| {
         (link.starts_with("https://") || link.starts_with("http://"))
@@ -48,7 +50,7 @@ pub(crate) fn fit_status(kind: ForgeKind, status: &CommitStatus) -> CommitStatus
     CommitStatus {
         context,
         state: status.state,
-        description: shorten(&clean(&status.description), description_max),
+        description: shorten(&sanitize(&status.description), description_max),
         link: status.link.clone().filter(is_accepted),
     }
 }

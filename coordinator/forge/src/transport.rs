@@ -40,9 +40,10 @@ pub(crate) async fn send(
     if let Some(json) = json {
         request = request.header("content-type", "application/json").body(json);
     }
-    let mut response = request.send().await.map_err(describe)?;
+    let mut response = request.send().await.map_err(describe_error)?;
+
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(describe)? {
+    while let Some(chunk) = response.chunk().await.map_err(describe_error)? {
         if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
             return Err(format!("the response is larger than {} MiB", RESPONSE_BYTES_MAX >> 20));
         }
@@ -55,12 +56,14 @@ pub(crate) async fn send(
 /// needs no CA certificates. A failure is not cached, so installing certificates needs no restart.
 fn client_for(url: &Url) -> Result<Client, String> {
     static CLIENTS: Mutex<[Option<Client>; 4]> = Mutex::new([const { None }; 4]);
-    let (is_loopback, is_tls) = (is_loopback(url), url.scheme() == "https");
+    let is_loopback = is_loopback(url);
+    let is_tls = url.scheme() == "https";
     let mut clients = CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);
     let slot = &mut clients[usize::from(is_loopback) * 2 + usize::from(is_tls)];
     if let Some(client) = slot {
         return Ok(client.clone());
     }
+
     // This fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let builder = || {
@@ -70,6 +73,7 @@ fn client_for(url: &Url) -> Result<Client, String> {
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(REQUEST_TIMEOUT)
     };
+
     let client = match (is_loopback, is_tls) {
         // A new local connection is cheap, and an idle one is tied to the runtime that opened it.
         (true, true) => builder().no_proxy().pool_max_idle_per_host(0).build(),
@@ -78,7 +82,7 @@ fn client_for(url: &Url) -> Result<Client, String> {
         // Plain HTTP needs certificates only for a proxy that uses TLS.
         (false, false) => builder().build().or_else(|_| builder().tls_certs_only([]).build()),
     };
-    Ok(slot.insert(client.map_err(describe)?).clone())
+    Ok(slot.insert(client.map_err(describe_error)?).clone())
 }
 
 fn is_loopback(url: &Url) -> bool {
@@ -90,15 +94,16 @@ fn is_loopback(url: &Url) -> bool {
     }
 }
 
-fn describe(error: reqwest::Error) -> String {
+fn describe_error(error: reqwest::Error) -> String {
     if error.is_timeout() {
-        let (timeout, goal) = if error.is_connect() {
+        let (timeout, awaited_event) = if error.is_connect() {
             (CONNECT_TIMEOUT, "a connection")
         } else {
             (REQUEST_TIMEOUT, "the response")
         };
-        return format!("timed out after {}s waiting for {goal}", timeout.as_secs());
+        return format!("timed out after {}s waiting for {awaited_event}", timeout.as_secs());
     }
+
     let error = error.without_url();
     let causes = std::iter::successors(error.source(), |&cause| cause.source());
     causes.last().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))

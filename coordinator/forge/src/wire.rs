@@ -97,10 +97,12 @@ impl PullRequestJson {
             (Some(RepositoryJson { owner: Some(owner), .. }), _) => Some(owner.into_name()),
             _ => Some(author.clone()),
         };
+
         // Gitea has had the `draft` field only since 1.22.
         let title = self.title.to_ascii_uppercase();
-        let is_wip =
-            kind == ForgeKind::Gitea && ["WIP:", "[WIP]"].iter().any(|p| title.starts_with(p));
+        let is_wip = kind == ForgeKind::Gitea
+            && ["WIP:", "[WIP]"].iter().any(|prefix| title.starts_with(prefix));
+
         Some(PullRequest {
             number: self.number,
             title: self.title,

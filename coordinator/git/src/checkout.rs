@@ -39,12 +39,16 @@ impl Checkout {
                 remove(&path)?;
             }
         }
+
         let parent = parent.canonicalize()?;
-        let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-        let container =
-            tempfile::Builder::new().prefix("runyard-").permissions(private).tempdir_in(parent)?;
+        let owner_only = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+        let container = tempfile::Builder::new()
+            .prefix("runyard-")
+            .permissions(owner_only)
+            .tempdir_in(parent)?;
         let lock = File::open(container.path())?;
         lock.lock()?;
+
         let path = container.path().join("tree");
         fs_err::create_dir(&path)?;
         Ok(Self { container, _lock: lock, path, lfs_pointers: Vec::new() })

@@ -8,15 +8,15 @@ type Symptom = (Kind, &'static str, &'static [&'static str]);
 const LINES_MAX: usize = 5;
 const LINE_CHARS_MAX: usize = 300;
 
-const DISK: Symptom = (
+const DISK_SYMPTOM: Symptom = (
     Kind::Disk,
     "cannot write to the coordinator's disk",
     &["no space left", "quota exceeded", "read-only file system", "out of diskspace"],
 );
 
 /// Failures of commands that read only the mirror. The first match wins.
-const LOCAL: &[Symptom] = &[
-    DISK,
+const LOCAL_SYMPTOMS: &[Symptom] = &[
+    DISK_SYMPTOM,
     (
         Kind::Refused,
         "git refuses the commit's content",
@@ -25,8 +25,8 @@ const LOCAL: &[Symptom] = &[
 ];
 
 /// Failures of commands that contact a server. The first match wins.
-const REMOTE: &[Symptom] = &[
-    DISK,
+const REMOTE_SYMPTOMS: &[Symptom] = &[
+    DISK_SYMPTOM,
     (Kind::LfsMissing, "git-lfs is not installed", &["'lfs' is not a git command"]),
     (Kind::SshMissing, "ssh is not installed", &["ssh: not found", "ssh: command not found"]),
     (Kind::RefGone, "the server does not have it", &["couldn't find remote ref", "not our ref"]),
@@ -82,7 +82,7 @@ const REMOTE: &[Symptom] = &[
 /// Describes a failure from `stderr`, which must already be redacted.
 pub(crate) fn diagnose(operation: &str, stderr: &str, is_remote: bool) -> GitError {
     let lowercase = stderr.to_lowercase();
-    let symptoms = if is_remote { REMOTE } else { LOCAL };
+    let symptoms = if is_remote { REMOTE_SYMPTOMS } else { LOCAL_SYMPTOMS };
     let (kind, cause) = symptoms
         .iter()
         .find(|(_, _, phrases)| phrases.iter().any(|phrase| lowercase.contains(phrase)))
@@ -98,14 +98,18 @@ pub(crate) fn redact(text: &str, secrets: &[String]) -> String {
 
 /// Joins the last informative lines into one short line without control characters.
 fn summary(stderr: &str) -> String {
-    const ADVICE: [&str; 4] = ["Please make sure", "and the repository exists", "hint:", "@@@"];
+    const ADVICE_PREFIXES: [&str; 4] =
+        ["Please make sure", "and the repository exists", "hint:", "@@@"];
     let lines: Vec<&str> = stderr
         .split(['\n', '\r'])
         .map(str::trim)
-        .filter(|line| !line.is_empty() && !ADVICE.iter().any(|start| line.starts_with(start)))
+        .filter(|line| {
+            !line.is_empty() && !ADVICE_PREFIXES.iter().any(|prefix| line.starts_with(prefix))
+        })
         .collect();
-    let shortened = lines[lines.len().saturating_sub(LINES_MAX)..]
+
+    let last_lines = lines[lines.len().saturating_sub(LINES_MAX)..]
         .iter()
         .map(|line| line.chars().filter(|c| !c.is_control()).take(LINE_CHARS_MAX).collect());
-    shortened.collect::<Vec<String>>().join("; ")
+    last_lines.collect::<Vec<String>>().join("; ")
 }

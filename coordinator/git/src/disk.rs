@@ -3,13 +3,15 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use runyard_transport::task::blocking;
+
 use crate::error::GitError;
 
-/// Runs file system work on a blocking thread.
-pub(crate) async fn blocking<T: Send + 'static>(
+/// Runs file system work on a blocking thread, and reports any failure as a disk error.
+pub(crate) async fn disk_io<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, GitError> {
-    tokio::task::spawn_blocking(work).await.map_err(GitError::disk)?.map_err(GitError::disk)
+    blocking(work).await.map_err(GitError::disk)?.map_err(GitError::disk)
 }
 
 /// Lists the readable entries of `dir`.
@@ -19,11 +21,12 @@ pub(crate) fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 /// Lists the files below `dir` with their sizes, without following symlinks.
 pub(crate) fn files_below(dir: &Path) -> Vec<(PathBuf, u64)> {
-    let (mut files, mut pending) = (Vec::new(), vec![dir.to_owned()]);
-    while let Some(dir) = pending.pop() {
+    let mut files = Vec::new();
+    let mut pending_dirs = vec![dir.to_owned()];
+    while let Some(dir) = pending_dirs.pop() {
         for path in children(&dir) {
             match fs_err::symlink_metadata(&path) {
-                Ok(metadata) if metadata.is_dir() => pending.push(path),
+                Ok(metadata) if metadata.is_dir() => pending_dirs.push(path),
                 Ok(metadata) => files.push((path, metadata.len())),
                 Err(_) => {}
             }

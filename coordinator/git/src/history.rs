@@ -27,21 +27,22 @@ impl BareRepository {
         }
     }
 
-    /// Lists up to `max` commits of `range`, whose ends are `ids`.
+    /// Lists up to `limit` commits of `range`, whose ends are `ids`.
     pub(crate) async fn log(
         &self,
         ids: &[&str],
         range: &str,
-        max: usize,
+        limit: usize,
     ) -> Result<Vec<Commit>, GitError> {
         let command = self
             .git(format!("read the commits {range}"))
             .args(["log", "-z", "--no-mailmap", "--format=%H%x00%an <%ae>%x00%ct%x00%s%x00%B"])
-            .args([format!("--max-count={}", max.min(i32::MAX as usize))])
+            .args([format!("--max-count={}", limit.min(i32::MAX as usize))])
             // Ordering walks the whole range, which for a single ID is its whole history.
             .args((ids.len() > 1).then_some("--date-order"))
             .args(["--end-of-options", range, "--"]);
         let output = self.read(ids, command).await?;
+
         let output = String::from_utf8_lossy(&output);
         let fields: Vec<&str> = output.split('\0').collect();
         let commits =
@@ -92,11 +93,13 @@ impl BareRepository {
         {
             return refuse(GitErrorKind::InvalidName, "the path is not inside the repository");
         }
-        let list = ["ls-tree", "-l", "-z", "--end-of-options", commit, &parts.join("/")];
-        let output = self.read(&[commit], self.git(&operation).args(list)).await?;
+
+        let list_args = ["ls-tree", "-l", "-z", "--end-of-options", commit, &parts.join("/")];
+        let output = self.read(&[commit], self.git(&operation).args(list_args)).await?;
         let Some(entry) = output.strip_suffix(b"\0").and_then(TreeEntry::parse) else {
             return Ok(None);
         };
+
         match entry.kind {
             EntryKind::File if entry.bytes > bytes_max => {
                 let cause = format!("it has {} bytes, and the limit is {bytes_max}", entry.bytes);

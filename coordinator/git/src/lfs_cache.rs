@@ -36,6 +36,7 @@ impl LfsPointer {
         let (extensions, lines): (Vec<_>, Vec<_>) =
             lines.partition(|line| line.starts_with("ext-"));
         let &[version, oid, size] = lines.as_slice() else { return None };
+
         let oid = oid.strip_prefix("oid sha256:")?.to_owned();
         let bytes = size.strip_prefix("size ")?.parse().ok()?;
         let is_valid = VERSIONS.contains(&version.strip_prefix("version ")?)
@@ -57,13 +58,16 @@ impl LfsPointer {
             Ok(file) => Box::new(file.take(self.bytes)),
             Err(_) => return Ok(false),
         };
+
         let path = work_dir.join(&self.entry.path);
         let mut file = fs_err::OpenOptions::new().write(true).truncate(true).open(path)?;
-        let (mut hash, mut buffer) = (Sha256::new(), vec![0; 64 << 10]);
+        let mut hash = Sha256::new();
+        let mut buffer = vec![0; 64 << 10];
         while let count @ 1.. = object.read(&mut buffer)? {
             hash.update(&buffer[..count]);
             file.write_all(&buffer[..count])?;
         }
+
         let is_intact = hex::encode(hash.finalize()) == self.oid;
         if !is_intact {
             remove(&object_path)?;
@@ -91,10 +95,16 @@ pub(crate) fn replace_cached(
 /// objects that `in_use` does not name.
 pub(crate) fn trim(cache: &Path, in_use: &[LfsPointer], bytes_max: u64) -> io::Result<()> {
     ["incomplete", "tmp", "logs"].iter().try_for_each(|name| remove(&cache.join(name)))?;
+
     let objects = files_below(&cache.join("objects"));
     if objects.iter().map(|(_, bytes)| bytes).sum::<u64>() <= bytes_max {
         return Ok(());
     }
-    let kept: BTreeSet<PathBuf> = in_use.iter().map(|pointer| pointer.object_path(cache)).collect();
-    objects.iter().filter(|(path, _)| !kept.contains(path)).try_for_each(|(path, _)| remove(path))
+
+    let paths_in_use: BTreeSet<PathBuf> =
+        in_use.iter().map(|pointer| pointer.object_path(cache)).collect();
+    objects
+        .iter()
+        .filter(|(path, _)| !paths_in_use.contains(path))
+        .try_for_each(|(path, _)| remove(path))
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use crate::checkout::Checkout;
-use crate::disk::blocking;
+use crate::disk::disk_io;
 use crate::error::{GitError, GitErrorKind, within};
 use crate::fetch::{Fetcher, RemoteRefs, list_refs};
 use crate::history::Commit;
@@ -71,32 +71,37 @@ impl Mirror {
     pub async fn list_refs(&self) -> Result<RemoteRefs, GitError> {
         let connector = self.connector()?;
         let listing = list_refs(&connector, &["HEAD", "refs/heads/*", "refs/tags/*"]);
-        let mut listed =
+        let mut remote_refs =
             within(self.limits.list_timeout, "list the refs", Box::pin(listing)).await?;
+
         // The patterns also match at the end of a longer name.
-        listed
+        remote_refs
             .refs
             .retain(|name, _| name.starts_with("refs/heads/") || name.starts_with("refs/tags/"));
-        Ok(listed)
+        Ok(remote_refs)
     }
 
     /// Fetches the full history of each `(ref, commit)` whose commit is absent. A commit may still
     /// be absent afterwards if its ref has moved or been deleted.
     ///
     /// If some refs exceed the size limit, the error is permanent and the other refs are fetched.
-    pub async fn fetch(&self, wanted: &[(String, String)]) -> Result<(), GitError> {
-        for (name, commit) in wanted {
+    pub async fn fetch(&self, ref_commits: &[(String, String)]) -> Result<(), GitError> {
+        for (name, commit) in ref_commits {
             check_commit_ids(&[commit])?;
             if !is_ref_name(name) {
-                let (operation, cause) = (format!("fetch {name:?}"), "it is not a valid ref name");
+                let operation = format!("fetch {name:?}");
+                let cause = "it is not a valid ref name";
                 return Err(GitError::new(GitErrorKind::InvalidName, operation, cause));
             }
         }
-        let (connector, repository) = (&self.connector()?, &self.repository);
+
+        let connector = &self.connector()?;
+        let repository = &self.repository;
         let Limits { fetch_timeout, bytes_max, .. } = self.limits;
         let fetcher = Fetcher { connector, url: &connector.url, repository, bytes_max };
         let _guard = self.lock.lock().await;
-        within(fetch_timeout, "fetch", Box::pin(fetcher.fetch_refs(wanted))).await?;
+        within(fetch_timeout, "fetch", Box::pin(fetcher.fetch_refs(ref_commits))).await?;
+
         let collection = Box::pin(repository.collect_garbage());
         if let Err(error) = within(fetch_timeout, "collect garbage", collection).await {
             tracing::warn!(%error, "failed to collect garbage in git mirror");
@@ -109,20 +114,20 @@ impl Mirror {
         self.read(&[id], self.repository.commit(id)).await
     }
 
-    /// Returns up to `max` commits of `old..new`, newest first. Fails if either is absent.
+    /// Returns up to `limit` commits of `old..new`, newest first. Fails if either is absent.
     pub async fn commits_between(
         &self,
         old: &str,
         new: &str,
-        max: usize,
+        limit: usize,
     ) -> Result<Vec<Commit>, GitError> {
-        self.read(&[old, new], self.repository.log(&[old, new], &format!("{old}..{new}"), max))
+        self.read(&[old, new], self.repository.log(&[old, new], &format!("{old}..{new}"), limit))
             .await
     }
 
-    /// Returns a commit and its nearest ancestors, `max` in all and newest first.
-    pub async fn ancestry(&self, id: &str, max: usize) -> Result<Vec<Commit>, GitError> {
-        self.read(&[id], self.repository.log(&[id], id, max)).await
+    /// Returns a commit and its nearest ancestors, `limit` in all and newest first.
+    pub async fn ancestry(&self, id: &str, limit: usize) -> Result<Vec<Commit>, GitError> {
+        self.read(&[id], self.repository.log(&[id], id, limit)).await
     }
 
     /// Returns the best common ancestor, or `None` if the commits are unrelated or one is absent.
@@ -148,20 +153,23 @@ impl Mirror {
 
     /// Writes the files that `git clone --recurse-submodules` with LFS would give for `commit`.
     ///
-    /// For a fork's commit, `trusted` is a fetched commit of the repository itself. Submodule URLs
+    /// For a fork's commit, `trusted_commit` is a fetched commit of the repository itself. Submodule URLs
     /// and the LFS server must then be the same in both, at every depth.
     pub async fn checkout(
         &self,
         commit: &str,
-        trusted: Option<&str>,
+        trusted_commit: Option<&str>,
     ) -> Result<Checkout, GitError> {
-        check_commit_ids(&[commit, trusted.unwrap_or(commit)])?;
+        check_commit_ids(&[commit, trusted_commit.unwrap_or(commit)])?;
         let connector = self.connector()?;
+
         let _guard = self.lock.lock().await;
         let dir = self.repository.dir.clone();
-        blocking(move || remove_unused_caches(&dir)).await?;
-        let work = check_out(&connector, &self.repository, commit, trusted, self.limits.bytes_max);
-        within(self.limits.fetch_timeout, "check out the commit", Box::pin(work)).await
+        disk_io(move || remove_unused_caches(&dir)).await?;
+
+        let checkout =
+            check_out(&connector, &self.repository, commit, trusted_commit, self.limits.bytes_max);
+        within(self.limits.fetch_timeout, "check out the commit", Box::pin(checkout)).await
     }
 
     /// Lets garbage collection remove the commits that only the ref `name` reached.

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
 use crate::diagnosis::{diagnose, redact};
-use crate::disk::{blocking, bytes_below};
+use crate::disk::{bytes_below, disk_io};
 use crate::error::{GitError, GitErrorKind};
 
 const STDOUT_BYTES_MAX: u64 = 64 << 20;
@@ -21,7 +21,7 @@ const STDERR_BYTES_MAX: u64 = 64 << 10;
 const GROWTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The only variables that git inherits from the coordinator.
-const INHERITED: [&str; 12] = [
+const INHERITED_VARIABLES: [&str; 12] = [
     "PATH",
     "http_proxy",
     "https_proxy",
@@ -76,11 +76,15 @@ impl GitCommand {
         let mut command = Command::new("git");
         command.env_clear().envs(ENVIRONMENT).current_dir("/").process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+
         // Git ignores OpenSSL's variables if it was built with GnuTLS.
         let aliases = [("SSL_CERT_FILE", "GIT_SSL_CAINFO"), ("SSL_CERT_DIR", "GIT_SSL_CAPATH")];
-        for (from, to) in aliases.into_iter().chain(INHERITED.map(|name| (name, name))) {
-            command.envs(std::env::var_os(from).map(|value| (to, value)));
+        for (source_name, git_name) in
+            aliases.into_iter().chain(INHERITED_VARIABLES.map(|name| (name, name)))
+        {
+            command.envs(std::env::var_os(source_name).map(|value| (git_name, value)));
         }
+
         Self {
             operation: operation.into(),
             command,
@@ -138,27 +142,30 @@ impl GitCommand {
 
     async fn run_with_growth_limit(mut self) -> Result<Vec<u8>, GitError> {
         let Some((dir, bytes_max)) = self.growth_limit.take() else { return self.output().await };
-        let measure = || {
+
+        let dir_bytes = || {
             let dir = dir.clone();
-            blocking(move || Ok(bytes_below(&dir)))
+            disk_io(move || Ok(bytes_below(&dir)))
         };
-        let total_max = measure().await?.saturating_add(bytes_max);
+        let total_max = dir_bytes().await?.saturating_add(bytes_max);
         let cause = format!("it is larger than the limit of {bytes_max} bytes");
         let too_large = GitError::new(GitErrorKind::TooLarge, &self.operation, cause);
-        let exceeded = async {
+
+        let limit_exceeded = async {
             loop {
                 tokio::time::sleep(GROWTH_CHECK_INTERVAL).await;
-                if measure().await.is_ok_and(|total| total > total_max) {
+                if dir_bytes().await.is_ok_and(|total| total > total_max) {
                     break;
                 }
             }
         };
+
         // Cancelling the first arm kills git, and the second only reads.
         let output = tokio::select! {
             output = self.output() => output?,
-            () = exceeded => return Err(too_large),
+            () = limit_exceeded => return Err(too_large),
         };
-        if measure().await? > total_max { Err(too_large) } else { Ok(output) }
+        if dir_bytes().await? > total_max { Err(too_large) } else { Ok(output) }
     }
 
     async fn output(&mut self) -> Result<Vec<u8>, GitError> {
@@ -169,30 +176,35 @@ impl GitCommand {
             }
             _ => GitError::new(GitErrorKind::Disk, operation, format!("cannot run git: {error}")),
         };
-        let mut group = ProcessGroup(self.command.spawn().map_err(io_error)?);
-        let pipes = (group.0.stdin.take(), group.0.stdout.take(), group.0.stderr.take());
+
+        let mut processes = ProcessGroup(self.command.spawn().map_err(io_error)?);
+        let pipes =
+            (processes.0.stdin.take(), processes.0.stdout.take(), processes.0.stderr.take());
         let (Some(mut stdin), Some(stdout), Some(stderr)) = pipes else {
             return Err(io_error(io::ErrorKind::BrokenPipe.into()));
         };
-        let (input, bytes_max) = (&self.stdin, self.stdout_bytes_max);
-        let write = async move {
+
+        let input = &self.stdin;
+        let bytes_max = self.stdout_bytes_max;
+        let write_input = async move {
             // If git exits without reading, its status says why.
             let _ = stdin.write_all(input).await;
             Ok(())
         };
-        let read = async {
+        let read_output = async {
             let mut bytes = Vec::new();
-            let mut limited = stdout.take(bytes_max.saturating_add(1));
-            limited.read_to_end(&mut bytes).await.map_err(io_error)?;
-            if limited.limit() == 0 {
+            let mut limited_stdout = stdout.take(bytes_max.saturating_add(1));
+            limited_stdout.read_to_end(&mut bytes).await.map_err(io_error)?;
+            if limited_stdout.limit() == 0 {
                 let cause = format!("git's output is larger than the limit of {bytes_max} bytes");
                 return Err(GitError::new(GitErrorKind::TooLarge, operation, cause));
             }
             Ok(bytes)
         };
         let read_errors = async { read_stderr(stderr).await.map_err(io_error) };
-        let ((), stdout, stderr) = tokio::try_join!(write, read, read_errors)?;
-        let status = group.0.wait().await.map_err(io_error)?;
+        let ((), stdout, stderr) = tokio::try_join!(write_input, read_output, read_errors)?;
+
+        let status = processes.0.wait().await.map_err(io_error)?;
         match status.code() {
             Some(0) => Ok(stdout),
             Some(1) if stderr.is_empty() => {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use runyard_text::shell_quote;
 
 use crate::error::{GitError, GitErrorKind};
 use crate::process::GitCommand;
@@ -60,19 +61,19 @@ impl Connector {
     }
 
     pub(crate) fn has_token_for(&self, url: &GitUrl) -> bool {
-        self.login.is_some() && url.kind == UrlKind::Http && self.is_own_server(url)
+        self.login.is_some() && url.kind == UrlKind::Http && self.is_repository_server(url)
     }
 
     pub(crate) fn has_key_for(&self, url: &GitUrl) -> bool {
-        self.ssh_key.is_some() && url.kind == UrlKind::Ssh && self.is_own_server(url)
+        self.ssh_key.is_some() && url.kind == UrlKind::Ssh && self.is_repository_server(url)
     }
 
-    fn is_own_server(&self, url: &GitUrl) -> bool {
-        let own = &self.url;
-        url.host == own.host
-            && match (own.kind, url.kind) {
+    fn is_repository_server(&self, url: &GitUrl) -> bool {
+        let repository_url = &self.url;
+        url.host == repository_url.host
+            && match (repository_url.kind, url.kind) {
                 (UrlKind::Http, UrlKind::Http) | (UrlKind::Ssh, UrlKind::Ssh) => {
-                    (url.is_https(), url.port) == (own.is_https(), own.port)
+                    (url.is_https(), url.port) == (repository_url.is_https(), repository_url.port)
                 }
                 (UrlKind::Ssh, UrlKind::Http) => url.is_https() && url.port == 443,
                 (UrlKind::Http, UrlKind::Ssh) => true,
@@ -89,7 +90,7 @@ impl Connector {
         url
     }
 
-    /// Runs the command that `build` makes for a URL, against `url`.
+    /// Runs the command that `build_command` makes for a URL, against `url`.
     ///
     /// After a redirect git would send the token to the new host, so a command with the token
     /// follows none. It is repeated with `.git` appended, which is where GitLab redirects to, and
@@ -97,13 +98,15 @@ impl Connector {
     pub(crate) async fn run(
         &self,
         url: &GitUrl,
-        build: impl Fn(&str) -> GitCommand,
+        build_command: impl Fn(&str) -> GitCommand,
     ) -> Result<Vec<u8>, GitError> {
-        let command = |url: &GitUrl, scope| self.connect(build(&url.to_string()), url, scope);
-        let redirect = match command(url, Some(""))?.run().await {
+        let command =
+            |url: &GitUrl, scope| self.connect(build_command(&url.to_string()), url, scope);
+        let redirect_error = match command(url, Some(""))?.run().await {
             Err(error) if error.kind == GitErrorKind::Redirect => error,
             result => return result.map_err(|error| self.explain(url, error)),
         };
+
         for (url, scope) in [(&url.with_git_suffix(), Some("")), (url, None)] {
             let is_refusal = |kind| {
                 use GitErrorKind::{Credential, NotFound, Redirect};
@@ -114,12 +117,12 @@ impl Connector {
                 result => return result,
             }
         }
-        Err(redirect)
+        Err(redirect_error)
     }
 
     /// Changes the remedy of an authentication failure on a server that gets no credential.
     pub(crate) fn explain(&self, url: &GitUrl, mut error: GitError) -> GitError {
-        if error.kind == GitErrorKind::Credential && !self.is_own_server(url) {
+        if error.kind == GitErrorKind::Credential && !self.is_repository_server(url) {
             error.kind = GitErrorKind::OtherHostCredential;
         }
         error
@@ -141,11 +144,13 @@ impl Connector {
             UrlKind::Http => "http:https",
         };
         command = command.env("GIT_ALLOW_PROTOCOL", protocols);
+
         if url.kind == UrlKind::Ssh {
             return self.connect_ssh(command, url).map_err(GitError::disk);
         }
-        if let (Some(login), Some(scope), true) =
-            (&self.login, token_scope, self.has_token_for(url))
+        if let Some(login) = &self.login
+            && let Some(scope) = token_scope
+            && self.has_token_for(url)
         {
             let encoded = base64::engine::general_purpose::STANDARD.encode(login);
             let key = format!("http.{}{scope}.extraHeader", url.prefix);
@@ -160,15 +165,19 @@ impl Connector {
         if let Some(dir) = self.known_hosts.parent() {
             fs_err::create_dir_all(dir)?;
         }
+
         // Without either option, ssh would offer the keys of the coordinator's user.
         let mut identity = "-o PubkeyAuthentication=no".to_owned();
-        if let Some(key) = self.ssh_key.as_ref().filter(|_| self.has_key_for(url)) {
+        if let Some(key) = &self.ssh_key
+            && self.has_key_for(url)
+        {
             // The file is created with mode 0600.
             let mut file = tempfile::NamedTempFile::with_prefix("runyard-ssh-")?;
             file.write_all(key.as_bytes())?;
             identity = ssh_path_option("IdentityFile", file.path());
             command.key_file = Some(file);
         }
+
         let known_hosts = ssh_path_option("UserKnownHostsFile", &self.known_hosts);
         let ssh = format!("{SSH_COMMAND} {known_hosts} {identity}");
         Ok(command.env("GIT_SSH_COMMAND", ssh).env("GIT_SSH_VARIANT", "ssh"))
@@ -187,7 +196,7 @@ impl Connector {
 /// Formats an option whose value is a path, quoted for ssh and then for the shell.
 fn ssh_path_option(name: &str, path: &Path) -> String {
     let path = path.to_string_lossy().replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%");
-    format!("-o '{name}=\"{}\"'", path.replace('\'', r"'\''"))
+    format!("-o {}", shell_quote(&format!("{name}=\"{path}\"")))
 }
 
 #[cfg(test)]

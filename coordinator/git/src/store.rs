@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::disk::{blocking, children, files_below, remove};
+use crate::disk::{children, disk_io, files_below, remove};
 use crate::error::{GitError, GitErrorKind};
 use crate::names::{SHA256_DIGITS, mirror_ref};
 use crate::process::GitCommand;
@@ -31,8 +31,9 @@ impl BareRepository {
 
     /// Creates or repairs the repository, in the object format of `commit`.
     pub(crate) async fn prepare(&self, commit: &str) -> Result<(), GitError> {
-        let (dir, is_sha256) = (self.dir.clone(), commit.len() == SHA256_DIGITS);
-        blocking(move || {
+        let dir = self.dir.clone();
+        let is_sha256 = commit.len() == SHA256_DIGITS;
+        disk_io(move || {
             remove_stale_files(&dir)?;
             initialize(&dir, is_sha256)
         })
@@ -43,7 +44,7 @@ impl BareRepository {
     pub(crate) async fn clear(&self, cause: &GitError) -> Result<(), GitError> {
         tracing::warn!(dir = %self.dir.display(), %cause, "clearing git mirror that may be damaged");
         let dir = self.dir.clone();
-        blocking(move || clear(&dir)).await
+        disk_io(move || clear(&dir)).await
     }
 
     /// Returns the IDs in `ids` that are commits in this repository.
@@ -51,6 +52,7 @@ impl BareRepository {
         if !self.dir.join("HEAD").exists() {
             return Ok(BTreeSet::new());
         }
+
         let command = self.git("look up commits").stdin(ids.join("\n") + "\n");
         match command.args(["cat-file", "--batch-check=%(objecttype) %(objectname)"]).run().await {
             Ok(output) => Ok(String::from_utf8_lossy(&output)
@@ -77,8 +79,9 @@ impl BareRepository {
                 Err(error) if error.kind == GitErrorKind::Other => error,
                 result => return result,
             };
-            let present = self.present(commits).await?;
-            if let Some(id) = commits.iter().find(|id| !present.contains(**id)) {
+
+            let present_commits = self.present(commits).await?;
+            if let Some(id) = commits.iter().find(|id| !present_commits.contains(**id)) {
                 let operation = format!("read commit {id}");
                 return Err(GitError::new(
                     GitErrorKind::CommitAbsent,
@@ -86,6 +89,7 @@ impl BareRepository {
                     "it is not fetched",
                 ));
             }
+
             self.clear(&error).await?;
             Err(error)
         }
@@ -94,7 +98,7 @@ impl BareRepository {
     /// Points refs at commits that are present, which protects them from garbage collection.
     pub(crate) async fn pin(&self, refs: Vec<(String, String)>) -> Result<(), GitError> {
         let dir = self.dir.clone();
-        blocking(move || {
+        disk_io(move || {
             refs.iter().try_for_each(|(name, commit)| {
                 write_if_different(&dir.join(mirror_ref(name)), &format!("{commit}\n"))
             })
@@ -109,6 +113,7 @@ impl BareRepository {
         if children(&self.dir.join("objects/pack")).filter(is_pack).count() <= PACKS_MAX {
             return Ok(());
         }
+
         let command = self
             .git("collect garbage")
             .config("gc.autoDetach", "false")
@@ -128,39 +133,43 @@ fn initialize(dir: &Path, is_sha256: bool) -> io::Result<()> {
     if !old_config.is_ok_and(|config| config.contains("sha256") == is_sha256) {
         clear(dir)?;
     }
+
     fs_err::create_dir_all(dir.join("objects/pack"))?;
     fs_err::create_dir_all(dir.join("refs/runyard"))?;
     let format = if is_sha256 { "1\n[extensions]\nobjectFormat = sha256" } else { "0" };
     let config = format!("[core]\nbare = true\nrepositoryFormatVersion = {format}\n");
     write_if_different(&dir.join("config"), &config)?;
+
     // This branch never exists, so git-lfs finds no .lfsconfig of its own accord. The file's
     // modification time records when the repository was last used.
     fs_err::write(dir.join("HEAD"), "ref: refs/heads/unborn\n")
 }
 
 fn write_if_different(path: &Path, text: &str) -> io::Result<()> {
-    if fs_err::read(path).is_ok_and(|old| old == text.as_bytes()) {
+    if fs_err::read(path).is_ok_and(|content| content == text.as_bytes()) {
         return Ok(());
     }
     fs_err::write(path, text)
 }
 
 fn clear(dir: &Path) -> io::Result<()> {
-    let is_kept = |path: &PathBuf| {
+    let is_preserved = |path: &PathBuf| {
         [CHECKOUTS_DIR, SUBMODULES_DIR, LFS_DIR].iter().any(|name| path.ends_with(name))
     };
     // HEAD goes first, so that git does not accept a half-deleted repository.
     remove(&dir.join("HEAD"))?;
-    children(dir).filter(|path| !is_kept(path)).try_for_each(|path| remove(&path))
+    children(dir).filter(|path| !is_preserved(path)).try_for_each(|path| remove(&path))
 }
 
 /// Removes the lock files and partial packs of killed git processes.
 fn remove_stale_files(dir: &Path) -> io::Result<()> {
-    let nested = ["refs", "objects"].into_iter().flat_map(|name| files_below(&dir.join(name)));
-    for path in children(dir).chain(nested.map(|(path, _)| path)) {
+    let nested_files =
+        ["refs", "objects"].into_iter().flat_map(|name| files_below(&dir.join(name)));
+    for path in children(dir).chain(nested_files.map(|(path, _)| path)) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let is_stale = [".lock", ".keep", ".new", "gc.pid"].iter().any(|end| name.ends_with(end))
-            || ["tmp_", ".tmp-"].iter().any(|start| name.starts_with(start));
+        let is_stale =
+            [".lock", ".keep", ".new", "gc.pid"].iter().any(|suffix| name.ends_with(suffix))
+                || ["tmp_", ".tmp-"].iter().any(|prefix| name.starts_with(prefix));
         if is_stale {
             remove(&path)?;
         }

@@ -17,7 +17,7 @@ const DEPTH_MAX: usize = 8;
 /// The most submodules in a checkout, at all depths together.
 const COUNT_MAX: usize = 500;
 /// How long the cache of a submodule is kept after its last use.
-const UNUSED_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
+const UNUSED_CACHE_TTL: Duration = Duration::from_secs(14 * 24 * 3600);
 
 impl CheckoutWriter<'_> {
     pub(crate) async fn write_submodules(
@@ -28,19 +28,22 @@ impl CheckoutWriter<'_> {
         if tree.of_kind(EntryKind::Submodule).next().is_none() {
             return Ok(());
         }
+
         let urls = submodule_urls(&parent.repository, tree).await?;
-        let trusted = match parent.trusted_tree().await? {
+        let trusted_submodules = match parent.trusted_tree().await? {
             Some(tree) => Some((submodule_urls(&parent.repository, &tree).await?, tree)),
             None => None,
         };
+
         for entry in tree.entries.values() {
             // As in a clone, a submodule that .gitmodules does not list stays an empty directory.
             let (EntryKind::Submodule, Some(url)) = (entry.kind, urls.get(&entry.path)) else {
                 continue;
             };
+
             let in_submodule = |error: GitError| error.in_submodule(&entry.path.to_string_lossy());
             // A fork may move a submodule to a commit of its own, so the check is recursive.
-            let trusted_commit = trusted
+            let trusted_commit = trusted_submodules
                 .as_ref()
                 .map(|(urls, tree)| trusted_commit(urls, tree, &entry.path, url))
                 .transpose()
@@ -55,37 +58,43 @@ impl CheckoutWriter<'_> {
         parent: &WorkTree,
         entry: &TreeEntry,
         url: &str,
-        trusted: Option<String>,
+        trusted_commit: Option<String>,
     ) -> Result<(), GitError> {
         self.submodule_count += 1;
         if parent.depth == DEPTH_MAX || self.submodule_count > COUNT_MAX {
             let cause = format!("the limit is {COUNT_MAX} submodules, nested {DEPTH_MAX} deep");
             return Err(GitError::new(GitErrorKind::Refused, "check it out", cause));
         }
-        let refuse = |why| GitError::new(GitErrorKind::Refused, "use its URL in .gitmodules", why);
+
+        let refuse =
+            |reason| GitError::new(GitErrorKind::Refused, "use its URL in .gitmodules", reason);
         let url = self.connector.reachable_url(parent.url.resolve(url).map_err(refuse)?);
-        let work = WorkTree {
+        let work_tree = WorkTree {
             repository: BareRepository {
                 dir: self.mirror_dir.join(SUBMODULES_DIR).join(hashed(&url.to_string())),
             },
             url,
             commit: entry.id.clone(),
-            trusted,
+            trusted: trusted_commit,
             dir: parent.dir.join(&entry.path),
             depth: parent.depth + 1,
         };
+
         let fetcher = Fetcher {
             connector: self.connector,
-            url: &work.url,
-            repository: &work.repository,
+            url: &work_tree.url,
+            repository: &work_tree.repository,
             bytes_max: self.size.bytes_max,
         };
-        fetcher.fetch_commit(&work.commit).await?;
-        if let Some(trusted) = work.trusted.as_ref().filter(|trusted| **trusted != work.commit) {
-            fetcher.fetch_commit(trusted).await?;
+        fetcher.fetch_commit(&work_tree.commit).await?;
+        if let Some(trusted_commit) =
+            work_tree.trusted.as_ref().filter(|trusted_commit| **trusted_commit != work_tree.commit)
+        {
+            fetcher.fetch_commit(trusted_commit).await?;
         }
-        self.write(&work).await?;
-        work.repository.collect_garbage().await
+
+        self.write(&work_tree).await?;
+        work_tree.repository.collect_garbage().await
     }
 }
 
@@ -98,8 +107,10 @@ async fn submodule_urls(
     let urls = config.iter().filter_map(|(key, path)| {
         let name = key.strip_prefix("submodule.")?.strip_suffix(".path")?;
         let setting = |key: &str| config.get(&format!("submodule.{name}.{key}"));
-        let is_skipped = setting("update").is_some_and(|update| update == "none");
-        Some((PathBuf::from(path), setting("url").filter(|_| !is_skipped)?.clone()))
+        if setting("update").is_some_and(|update| update == "none") {
+            return None;
+        }
+        Some((PathBuf::from(path), setting("url")?.clone()))
     });
     Ok(urls.collect())
 }
@@ -107,15 +118,16 @@ async fn submodule_urls(
 /// Returns the commit of the submodule at `path` in the trusted tree, if it has the same URL there.
 fn trusted_commit(
     trusted_urls: &BTreeMap<PathBuf, String>,
-    trusted: &CommitTree,
+    trusted_tree: &CommitTree,
     path: &Path,
     url: &str,
 ) -> Result<String, GitError> {
-    let has_same_url = trusted_urls.get(path).is_some_and(|trusted| trusted == url);
-    match trusted.entries.get(path) {
+    let has_same_url = trusted_urls.get(path).is_some_and(|trusted_url| trusted_url == url);
+    match trusted_tree.entries.get(path) {
         Some(entry) if has_same_url && entry.kind == EntryKind::Submodule => Ok(entry.id.clone()),
         _ => {
-            let cause = format!("it is new, or its URL differs from that at {}", trusted.commit);
+            let cause =
+                format!("it is new, or its URL differs from that at {}", trusted_tree.commit);
             Err(GitError::new(GitErrorKind::Untrusted, "check it out", cause))
         }
     }
@@ -124,8 +136,9 @@ fn trusted_commit(
 /// Removes the caches of submodules that no recent checkout has used.
 pub(crate) fn remove_unused_caches(mirror_dir: &Path) -> std::io::Result<()> {
     let is_unused = |dir: &PathBuf| {
-        let used = fs_err::metadata(dir.join("HEAD")).and_then(|head| head.modified());
-        used.map_or(true, |used| used.elapsed().is_ok_and(|age| age > UNUSED_MAX))
+        let last_used = fs_err::metadata(dir.join("HEAD")).and_then(|head| head.modified());
+        last_used
+            .map_or(true, |last_used| last_used.elapsed().is_ok_and(|age| age > UNUSED_CACHE_TTL))
     };
     children(&mirror_dir.join(SUBMODULES_DIR)).filter(is_unused).try_for_each(|dir| remove(&dir))
 }

@@ -36,6 +36,7 @@ impl TreeEntry {
         let (header, path) = record.split_at(record.iter().position(|&byte| byte == b'\t')?);
         let fields: Vec<&str> = str::from_utf8(header).ok()?.split_whitespace().collect();
         let &[mode, _, id, size] = fields.as_slice() else { return None };
+
         let kind = match mode {
             "040000" => EntryKind::Directory,
             "120000" => EntryKind::Symlink,
@@ -62,10 +63,12 @@ impl CommitTree {
         // With `-t`, a tree that repeats empty directories also reaches the limit on output.
         let args = ["ls-tree", "-r", "-t", "-l", "-z", "--end-of-options", commit];
         let output = repository.read(&[commit], repository.git(&operation).args(args)).await?;
+
         let mut entries = BTreeMap::<PathBuf, TreeEntry>::new();
         for record in output.split(|&byte| byte == 0).filter(|record| !record.is_empty()) {
             let refuse = |cause: String| GitError::new(GitErrorKind::Refused, &operation, cause);
             let entry = TreeEntry::parse(record).ok_or_else(|| refuse("invalid entry".into()))?;
+
             let parent = entry.path.parent().filter(|parent| !parent.as_os_str().is_empty());
             let is_in_directory = parent.is_none_or(|parent| {
                 entries.get(parent).is_some_and(|parent| parent.kind == EntryKind::Directory)
@@ -76,6 +79,7 @@ impl CommitTree {
             if entries.len() == ENTRIES_MAX {
                 return Err(too_many_entries());
             }
+
             entries.insert(entry.path.clone(), entry);
         }
         Ok(Self { commit: commit.to_owned(), entries })
@@ -97,6 +101,7 @@ impl CommitTree {
             let cause = format!("it is not a regular file of at most {CONFIG_BYTES_MAX} bytes");
             return Err(GitError::new(GitErrorKind::Refused, operation, cause));
         }
+
         let args = ["config", "--no-includes", "-z", "--list", "--blob", &entry.id];
         let output = repository.read(&[&self.commit], repository.git(operation).args(args)).await?;
         let output = String::from_utf8_lossy(&output);

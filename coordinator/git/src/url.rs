@@ -36,17 +36,19 @@ const UNSUPPORTED: &str = "it is not an https, http or ssh URL, or an absolute p
 
 impl GitUrl {
     pub(crate) fn of_repository(url: &str) -> Result<Self, GitError> {
-        Self::parse(url)
-            .map_err(|why| GitError::new(GitErrorKind::InvalidUrl, "use the repository's URL", why))
+        Self::parse(url).map_err(|reason| {
+            GitError::new(GitErrorKind::InvalidUrl, "use the repository's URL", reason)
+        })
     }
 
     pub(crate) fn parse(url: &str) -> Result<Self, &'static str> {
         if url.contains(char::is_control) {
             return Err("it contains a control character");
         }
-        let local = url.strip_prefix("file://").unwrap_or(url);
-        let (kind, authority, path, default_port) = if local.starts_with('/') {
-            (UrlKind::Local, "", local, 0)
+
+        let local_path = url.strip_prefix("file://").unwrap_or(url);
+        let (kind, authority, path, default_port) = if local_path.starts_with('/') {
+            (UrlKind::Local, "", local_path, 0)
         } else if let Some((scheme, rest)) = url.split_once("://") {
             let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
             match scheme {
@@ -68,6 +70,7 @@ impl GitUrl {
             }
             (UrlKind::Ssh, authority, path, 22)
         };
+
         let (host, port) = match kind {
             UrlKind::Local => (String::new(), 0),
             UrlKind::Http | UrlKind::Ssh => {
@@ -85,6 +88,7 @@ impl GitUrl {
         if !url.starts_with("./") && !url.starts_with("../") {
             return Self::parse_remote(url);
         }
+
         let mut parts: Vec<&str> = self.path.split('/').filter(|part| !part.is_empty()).collect();
         for part in url.split('/') {
             match part {
@@ -93,6 +97,7 @@ impl GitUrl {
                 name => parts.push(name),
             }
         }
+
         let is_scp_relative = self.prefix.ends_with(':') && !self.path.starts_with('/');
         let root = if is_scp_relative { "" } else { "/" };
         Self::parse(&format!("{}{root}{}", self.prefix, parts.join("/")))
@@ -106,6 +111,7 @@ impl GitUrl {
             (scheme.starts_with("http") && is_plain_name(user))
                 .then(|| format!("{scheme}://{rest}"))
         });
+
         let url = Self::parse(without_user.as_deref().unwrap_or(url))?;
         if url.kind == UrlKind::Local {
             return Err("it is a path on the coordinator");
@@ -148,13 +154,16 @@ fn parse_authority(
         Some((user, address)) if is_plain_name(user) => address,
         Some(_) => return Err("its user name is invalid"),
     };
-    let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
-        Some((host, port)) => {
-            let number = port.parse().ok().filter(|_| !port.starts_with(['+', '0']));
-            (host, number.ok_or("its port is invalid")?)
-        }
-        None => (address, default_port),
+
+    let (host, port) = match address.rsplit_once(':') {
+        // The last colon of a bare IPv6 address starts no port.
+        Some((host, port)) if !address.ends_with(']') => match port.parse() {
+            Ok(number) if !port.starts_with(['+', '0']) => (host, number),
+            _ => return Err("its port is invalid"),
+        },
+        _ => (address, default_port),
     };
+
     let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let is_ipv6 = in_brackets.is_some_and(|host| host.parse::<std::net::Ipv6Addr>().is_ok());
     if !is_ipv6 && !is_plain_name(host) {
@@ -170,6 +179,7 @@ fn check_path(kind: UrlKind, path: &str) -> Result<(), &'static str> {
     if path.contains(['?', '#']) {
         return Err("it has a query or fragment, which may hold a token");
     }
+
     // Git decodes an ssh URL and then takes brackets anywhere in it for the host.
     let lowercase = path.to_ascii_lowercase();
     let is_ambiguous = ["[", "%5b", "\\", "%0", "%1"].iter().any(|text| lowercase.contains(text));

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
 use crate::checkout::Checkout;
-use crate::disk::blocking;
+use crate::disk::disk_io;
 use crate::error::GitError;
 use crate::process::GitCommand;
 use crate::remote::Connector;
@@ -37,19 +37,20 @@ pub(crate) async fn check_out(
     connector: &Connector,
     repository: &BareRepository,
     commit: &str,
-    trusted: Option<&str>,
+    trusted_commit: Option<&str>,
     bytes_max: u64,
 ) -> Result<Checkout, GitError> {
     let parent = repository.dir.join(CHECKOUTS_DIR);
-    let checkout = blocking(move || Checkout::create(&parent)).await?;
+    let checkout = disk_io(move || Checkout::create(&parent)).await?;
     let root = WorkTree {
         repository: repository.clone(),
         url: connector.url.clone(),
         commit: commit.to_owned(),
-        trusted: trusted.map(str::to_owned),
+        trusted: trusted_commit.map(str::to_owned),
         dir: checkout.path().to_owned(),
         depth: 0,
     };
+
     let size = CheckoutSize::new(bytes_max);
     let mirror_dir = &repository.dir;
     let mut writer = CheckoutWriter { connector, mirror_dir, checkout, size, submodule_count: 0 };
@@ -58,51 +59,56 @@ pub(crate) async fn check_out(
 }
 
 impl CheckoutWriter<'_> {
-    /// Writes `work`. The future is boxed because submodules make it recursive.
+    /// Writes `work_tree`. The future is boxed because submodules make it recursive.
     pub(crate) fn write<'a>(
         &'a mut self,
-        work: &'a WorkTree,
+        work_tree: &'a WorkTree,
     ) -> Pin<Box<dyn Future<Output = Result<(), GitError>> + Send + 'a>> {
         Box::pin(async move {
-            let tree = CommitTree::list(&work.repository, &work.commit).await?;
+            let tree = CommitTree::list(&work_tree.repository, &work_tree.commit).await?;
             self.size.add_tree(&tree)?;
-            let index = self.index_file(work);
-            let (dir, dot_git) = (work.dir.clone(), work.dir.join(".git"));
-            blocking(move || {
-                crate::disk::remove(&index).and_then(|()| fs_err::create_dir(dot_git))
-            })
-            .await?;
+
+            let index = self.index_file(work_tree);
+            let dir = work_tree.dir.clone();
+            let dot_git = dir.join(".git");
+            disk_io(move || crate::disk::remove(&index).and_then(|()| fs_err::create_dir(dot_git)))
+                .await?;
+
             // Git converts line endings as a clone does. No filter is configured, so none runs.
             // Attributes such as `ident` can make files larger than their blobs.
             let command = self
-                .git(work, format!("check out commit {}", work.commit))
-                .args(["read-tree", "--reset", "-u", "--no-recurse-submodules", &work.commit])
+                .git(work_tree, format!("check out commit {}", work_tree.commit))
+                .args(["read-tree", "--reset", "-u", "--no-recurse-submodules", &work_tree.commit])
                 .limit_growth(&dir, self.size.bytes_max);
-            work.repository.read(&[&work.commit], command).await?;
-            self.write_lfs_files(work, &tree).await?;
-            self.write_submodules(work, &tree).await
+            work_tree.repository.read(&[&work_tree.commit], command).await?;
+
+            self.write_lfs_files(work_tree, &tree).await?;
+            self.write_submodules(work_tree, &tree).await
         })
     }
 
-    /// Starts a command that uses the files and the index of `work`.
-    pub(crate) fn git(&self, work: &WorkTree, operation: impl Into<String>) -> GitCommand {
-        work.repository
+    /// Starts a command that uses the files and the index of `work_tree`.
+    pub(crate) fn git(&self, work_tree: &WorkTree, operation: impl Into<String>) -> GitCommand {
+        work_tree
+            .repository
             .git(operation)
-            .env("GIT_WORK_TREE", &work.dir)
-            .env("GIT_INDEX_FILE", self.index_file(work))
-            .args([Path::new("-C"), &work.dir])
+            .env("GIT_WORK_TREE", &work_tree.dir)
+            .env("GIT_INDEX_FILE", self.index_file(work_tree))
+            .args([Path::new("-C"), &work_tree.dir])
     }
 
-    fn index_file(&self, work: &WorkTree) -> PathBuf {
-        self.checkout.container.path().join(format!("index-{}", work.depth))
+    fn index_file(&self, work_tree: &WorkTree) -> PathBuf {
+        self.checkout.container.path().join(format!("index-{}", work_tree.depth))
     }
 }
 
 impl WorkTree {
     /// Lists the trusted commit, unless there is none or it is the commit being checked out.
     pub(crate) async fn trusted_tree(&self) -> Result<Option<CommitTree>, GitError> {
-        match self.trusted.as_ref().filter(|trusted| **trusted != self.commit) {
-            Some(trusted) => CommitTree::list(&self.repository, trusted).await.map(Some),
+        match self.trusted.as_ref().filter(|trusted_commit| **trusted_commit != self.commit) {
+            Some(trusted_commit) => {
+                CommitTree::list(&self.repository, trusted_commit).await.map(Some)
+            }
             None => Ok(None),
         }
     }

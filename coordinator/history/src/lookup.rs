@@ -7,6 +7,7 @@ use runyard_blobs::store::unless_unavailable;
 use runyard_replication::{ArchivedRunOverlay, ReplicatedState};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Event, EventNumber, State};
+use runyard_transport::task::{BlockingError, blocking};
 use runyard_types::{AliasName, ModelName, ProjectName, RunName};
 use tonic::Status;
 
@@ -37,24 +38,29 @@ pub async fn load_archived(
         text => ProjectName::new(text),
     };
     let Ok(project) = project else { return Ok(ctx.replicated.clone()) };
-    let head = target.split_once('/').map_or(target, |(head, _)| head);
+
+    let run_or_revision =
+        target.split_once('/').map_or(target, |(run_or_revision, _)| run_or_revision);
     let view = ctx.replicated.local_view();
-    if let Some(revision) = replicas::revision(head) {
-        return put_back(ctx, &project, None, vec![revision]).await;
+    if let Some(revision) = replicas::revision(run_or_revision) {
+        return with_overlay(ctx, &project, None, vec![revision]).await;
     }
-    let name = head.parse::<RunName>().ok();
+
+    let name = run_or_revision.parse::<RunName>().ok();
     if let Some(run) = name.as_ref().and_then(|name| view.state.run(&project, name)) {
         // A finished run is immutable. Pin it, so that it does not disappear during a long read.
         let tasks = || view.state.tasks_of(run);
-        let made = replicas::revisions_created_by(run, tasks());
-        let pinned = run.state.is_final().then(|| (Arc::clone(run), tasks().cloned().collect()));
-        return put_back(ctx, &project, pinned, made).await;
+        let revisions = replicas::revisions_created_by(run, tasks());
+        let pinned_run =
+            run.state.is_final().then(|| (Arc::clone(run), tasks().cloned().collect()));
+        return with_overlay(ctx, &project, pinned_run, revisions).await;
     }
-    let archived = name.filter(|name| view.state.is_archived(&project, name));
-    match archived {
-        Some(name) => bring(ctx, project, name).await,
-        None if may_be_uid(head) && view.state.archives.contains_key(&project) => {
-            by_uid(ctx, &view.state, project, head).await
+
+    let archived_name = name.filter(|name| view.state.is_archived(&project, name));
+    match archived_name {
+        Some(name) => load_by_name(ctx, project, name).await,
+        None if may_be_uid(run_or_revision) && view.state.archives.contains_key(&project) => {
+            load_by_uid(ctx, &view.state, project, run_or_revision).await
         }
         None => Ok(ctx.replicated.clone()),
     }
@@ -81,6 +87,7 @@ pub async fn load_model_origin(
         };
         Some(model.version(number)?.task.as_ref()?.run()?.to_string())
     };
+
     match origin() {
         Some(run) => load_archived(ctx, project, &run).await,
         None => Ok(ctx.replicated.clone()),
@@ -92,56 +99,67 @@ fn may_be_uid(text: &str) -> bool {
 }
 
 /// Returns a handle whose views include `run` and the archived replicas of `revisions`.
-async fn put_back(
+async fn with_overlay(
     ctx: &HistoryContext,
     project: &ProjectName,
     run: Option<(Arc<Run>, Vec<Arc<Task>>)>,
     revisions: Vec<RevisionRef>,
 ) -> Result<ReplicatedState, Status> {
     let state = Arc::clone(&ctx.replicated.local_view().state);
-    let places = revisions.iter().flat_map(|one| replicas::places(&state, project, one));
-    let places: Vec<u64> = places.collect();
-    let mut found = Vec::new();
-    if !places.is_empty() {
-        let (store, own) = (Arc::clone(&ctx.store), project.clone());
+    let offsets = revisions.iter().flat_map(|revision| replicas::places(&state, project, revision));
+    let offsets: Vec<u64> = offsets.collect();
+
+    let mut archived_replicas = Vec::new();
+    if !offsets.is_empty() {
+        let store = Arc::clone(&ctx.store);
+        let owned_project = project.clone();
         let read = move || -> Result<Vec<Task>, ArchiveError> {
-            let archive = state.archives.get(&own).cloned().unwrap_or_default();
-            let places = places.into_iter();
-            places.map(|offset| replicas::replica_at(&store, &own, &archive, offset)).collect()
+            let archive = state.archives.get(&owned_project).cloned().unwrap_or_default();
+            let offsets = offsets.into_iter();
+            offsets
+                .map(|offset| replicas::replica_at(&store, &owned_project, &archive, offset))
+                .collect()
         };
-        found = read_archive(read).await?.map_err(|error| {
+        archived_replicas = read_archive(read).await?.map_err(|error| {
             tracing::error!(%project, ?revisions, %error, "failed to read archived replicas");
             Status::data_loss(format!("failed to read archived replicas: {error}"))
         })?;
     }
-    if run.is_none() && found.is_empty() {
+
+    if run.is_none() && archived_replicas.is_empty() {
         return Ok(ctx.replicated.clone());
     }
-    Ok(ctx.replicated.with(ArchivedRunOverlay::new(run, found)))
+    Ok(ctx.replicated.with(ArchivedRunOverlay::new(run, archived_replicas)))
 }
 
-async fn by_uid(
+async fn load_by_uid(
     ctx: &HistoryContext,
     state: &State,
     project: ProjectName,
-    beginning: &str,
+    prefix: &str,
 ) -> Result<ReplicatedState, Status> {
-    let wanted = beginning.to_ascii_uppercase();
-    let is_here = |run: &Arc<Run>| run.uid.to_string().starts_with(&wanted);
-    if state.runs.iter().any(|((own, _), run)| *own == project && is_here(run)) {
+    let uppercase_prefix = prefix.to_ascii_uppercase();
+    let has_prefix = |run: &Arc<Run>| run.uid.to_string().starts_with(&uppercase_prefix);
+    if state.runs.iter().any(|((run_project, _), run)| *run_project == project && has_prefix(run)) {
         return Ok(ctx.replicated.clone());
     }
-    let (model, own, asked) = (Arc::clone(&ctx.read_model), project.clone(), wanted.clone());
-    let found = blocking(move || model.runs_by_uid(&own, &asked)).await?.map_err(unread)?;
-    match found.as_slice() {
+
+    let read_model = Arc::clone(&ctx.read_model);
+    let owned_project = project.clone();
+    let lookup = blocking(move || read_model.runs_by_uid(&owned_project, &uppercase_prefix));
+    let names = lookup.await.map_err(read_panicked)?.map_err(read_model_unavailable)?;
+
+    match names.as_slice() {
         [] => Ok(ctx.replicated.clone()),
-        [one] => match one.parse::<RunName>() {
+        [only_name] => match only_name.parse::<RunName>() {
             // The read model may still list a deleted run.
-            Ok(name) if state.is_archived(&project, &name) => bring(ctx, project, name).await,
+            Ok(name) if state.is_archived(&project, &name) => {
+                load_by_name(ctx, project, name).await
+            }
             _ => Ok(ctx.replicated.clone()),
         },
         [first, second, ..] => Err(Status::invalid_argument(format!(
-            "UID prefix `{beginning}` is ambiguous ({first}, {second}, …); use a longer prefix"
+            "UID prefix `{prefix}` is ambiguous ({first}, {second}, …); use a longer prefix"
         ))),
     }
 }
@@ -154,17 +172,17 @@ pub async fn load_run_without_waiting(
     name: &RunName,
 ) -> Result<ReplicatedState, Status> {
     let run = read_run(ctx, project, name, false).await?;
-    put_back(ctx, project, Some(run), Vec::new()).await
+    with_overlay(ctx, project, Some(run), Vec::new()).await
 }
 
-async fn bring(
+async fn load_by_name(
     ctx: &HistoryContext,
     project: ProjectName,
     name: RunName,
 ) -> Result<ReplicatedState, Status> {
     let (run, tasks) = read_run(ctx, &project, &name, true).await?;
-    let made = replicas::revisions_created_by(&run, tasks.iter());
-    put_back(ctx, &project, Some((run, tasks)), made).await
+    let revisions = replicas::revisions_created_by(&run, tasks.iter());
+    with_overlay(ctx, &project, Some((run, tasks)), revisions).await
 }
 
 async fn read_run(
@@ -173,15 +191,18 @@ async fn read_run(
     name: &RunName,
     may_wait: bool,
 ) -> Result<(Arc<Run>, Vec<Arc<Task>>), Status> {
-    let place = place(ctx, project, name).await?;
+    let offset = wait_for_offset(ctx, project, name).await?;
     let archive =
         ctx.replicated.local_view().state.archives.get(project).cloned().unwrap_or_default();
-    let (store, own) = (Arc::clone(&ctx.store), project.clone());
-    let found = read_archive(move || {
-        let read = || run_at(&store, &own, &archive, place);
+
+    let store = Arc::clone(&ctx.store);
+    let owned_project = project.clone();
+    let read_task = read_archive(move || {
+        let read = || run_at(&store, &owned_project, &archive, offset);
         if may_wait { read() } else { store.without_waiting(read) }
     });
-    found.await?.map_err(|error| {
+
+    read_task.await?.map_err(|error| {
         let cause = std::error::Error::source(&error).map(ToString::to_string);
         tracing::error!(%project, run = %name, %error, cause, "failed to read archived run");
         Status::data_loss(format!("failed to read archived run {name}: {error}"))
@@ -192,7 +213,7 @@ async fn read_run(
 async fn read_archive<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    blocking(|| unless_unavailable(read)).await?.ok_or_else(|| {
+    blocking(|| unless_unavailable(read)).await.map_err(read_panicked)?.ok_or_else(|| {
         Status::unavailable(
             "cannot read the archive because the blob store is unavailable; try again",
         )
@@ -200,15 +221,22 @@ async fn read_archive<T: Send + 'static>(
 }
 
 /// Returns a run's archive offset, waiting up to `INDEXING_TIMEOUT` for the read model to index it.
-async fn place(ctx: &HistoryContext, project: &ProjectName, name: &RunName) -> Result<u64, Status> {
-    let end = tokio::time::Instant::now() + INDEXING_TIMEOUT;
+async fn wait_for_offset(
+    ctx: &HistoryContext,
+    project: &ProjectName,
+    name: &RunName,
+) -> Result<u64, Status> {
+    let deadline = tokio::time::Instant::now() + INDEXING_TIMEOUT;
     loop {
-        let (model, own, run) = (Arc::clone(&ctx.read_model), project.clone(), name.to_string());
-        match blocking(move || model.place(&own, &run)).await? {
-            Ok(Some((place, _))) => return Ok(place),
-            Ok(None) | Err(ReadModelError::NotReady) if tokio::time::Instant::now() < end => {}
-            Ok(None) => return Err(unread(ReadModelError::NotReady)),
-            Err(error) => return Err(unread(error)),
+        let read_model = Arc::clone(&ctx.read_model);
+        let project = project.clone();
+        let run = name.to_string();
+
+        match blocking(move || read_model.place(&project, &run)).await.map_err(read_panicked)? {
+            Ok(Some((offset, _))) => return Ok(offset),
+            Ok(None) | Err(ReadModelError::NotReady) if tokio::time::Instant::now() < deadline => {}
+            Ok(None) => return Err(read_model_unavailable(ReadModelError::NotReady)),
+            Err(error) => return Err(read_model_unavailable(error)),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -223,19 +251,24 @@ pub async fn events(
     from: EventNumber,
     limit: usize,
 ) -> Result<EventQueryResult, ReadModelError> {
-    let (ctx, project, subject) = (ctx.clone(), project.clone(), subject.to_owned());
-    let found = tokio::task::spawn_blocking(move || {
-        let Some(past) = run_events(&ctx, &project, &subject) else {
+    let ctx = ctx.clone();
+    let project = project.clone();
+    let subject = subject.to_owned();
+
+    let query = blocking(move || {
+        let Some(archived_events) = run_events(&ctx, &project, &subject) else {
             return ctx.read_model.events(&project, &subject, from, limit);
         };
-        let mut items: Vec<Event> = past?.into_iter().filter(|e| e.number >= from).collect();
+
+        let mut items: Vec<Event> =
+            archived_events?.into_iter().filter(|event| event.number >= from).collect();
         let next = items.get(limit).map(|event| event.number);
         items.truncate(limit);
         // An archived run gets no further events.
         let next = next.unwrap_or((ctx.replicated.local_view().index, u32::MAX));
         Ok(EventQueryResult { items, next })
     });
-    found.await.unwrap_or(Err(ReadModelError::NotReady))
+    query.await.unwrap_or(Err(ReadModelError::NotReady))
 }
 
 /// Returns all events about an archived run or a part of it, in order. Returns `None` for any other
@@ -248,10 +281,12 @@ pub fn run_events(
     let run: RunName = subject.split_once('/').map_or(subject, |(head, _)| head).parse().ok()?;
     let view = ctx.replicated.local_view();
     let archive = view.state.archives.get(project).filter(|archive| archive.has(&run))?;
+
     let read = || {
-        let known = ctx.read_model.place(project, &run.to_string())?;
-        let known = known.ok_or(ReadModelError::NotReady)?;
-        let mut events = read_archived_run_events(&ctx.store, project, archive, &run, known)?;
+        let position = ctx.read_model.place(project, &run.to_string())?;
+        let (offset, created_ms) = position.ok_or(ReadModelError::NotReady)?;
+        let mut events =
+            read_archived_run_events(&ctx.store, project, archive, &run, offset, created_ms)?;
         if subject.contains('/') {
             events.retain(|event| is_about(event, subject));
         }
@@ -260,13 +295,10 @@ pub fn run_events(
     Some(read())
 }
 
-fn unread(error: ReadModelError) -> Status {
+fn read_model_unavailable(error: ReadModelError) -> Status {
     Status::unavailable(format!("cannot look up archived runs in the read model: {error}"))
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Status::internal(format!("failed to read the archive: {error}")))
+fn read_panicked(error: BlockingError) -> Status {
+    Status::internal(format!("failed to read the archive: {error}"))
 }

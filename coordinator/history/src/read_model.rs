@@ -10,8 +10,6 @@ mod keys;
 mod progress;
 pub mod query;
 pub mod row;
-#[cfg(test)]
-mod search_tests;
 pub mod store;
 #[cfg(test)]
 mod testing;

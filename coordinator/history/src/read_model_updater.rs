@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use runyard_support::error_chain;
+use runyard_transport::task::{BlockingError, blocking};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::HistoryContext;
@@ -12,14 +13,14 @@ use crate::read_model::archives::RETRY_INTERVAL;
 use crate::read_model::error::ReadModelError;
 
 /// Minimum interval between updates.
-const INTERVAL: Duration = Duration::from_millis(100);
+const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 /// Initial retry delay after a failure. It doubles with each further failure.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 /// Maximum retry delay.
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Maximum retry delay while the disk is full. It is short because an operator who frees space
 /// checks at once whether that helped.
-const FULL_MAX: Duration = Duration::from_secs(5);
+const DISK_FULL_RETRY_MAX: Duration = Duration::from_secs(5);
 /// Delay between attempts to reach a leader. Each attempt also waits for one.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,30 +30,34 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn follow(ctx: HistoryContext, source: (String, u64), stop: CancellationToken) {
     // After a restart, a coordinator in a cluster learns the latest committed entries only once it
     // hears from a leader.
-    let has_all = AtomicBool::new(false);
+    let is_state_current = AtomicBool::new(false);
     tokio::join!(
-        index_events(&ctx, source, &has_all, &stop),
-        wait_for_leader(&ctx, &has_all, &stop)
+        index_events(&ctx, source, &is_state_current, &stop),
+        wait_for_leader(&ctx, &is_state_current, &stop)
     );
 }
 
-/// Sets `has_all` once the state includes everything that was acknowledged before this coordinator
+/// Sets `is_state_current` once the state includes everything that was acknowledged before this coordinator
 /// started.
-async fn wait_for_leader(ctx: &HistoryContext, has_all: &AtomicBool, stop: &CancellationToken) {
-    let heard = async {
+async fn wait_for_leader(
+    ctx: &HistoryContext,
+    is_state_current: &AtomicBool,
+    stop: &CancellationToken,
+) {
+    let leader_reached = async {
         while ctx.replicated.linearizable_view().await.is_err() {
             tokio::time::sleep(LEADER_POLL_INTERVAL).await;
         }
     };
-    if stop.run_until_cancelled(heard).await.is_some() {
-        has_all.store(true, Ordering::Relaxed);
+    if stop.run_until_cancelled(leader_reached).await.is_some() {
+        is_state_current.store(true, Ordering::Relaxed);
     }
 }
 
 async fn index_events(
     ctx: &HistoryContext,
     source: (String, u64),
-    has_all: &AtomicBool,
+    is_state_current: &AtomicBool,
     stop: &CancellationToken,
 ) {
     let mut changes = ctx.replicated.watch();
@@ -60,18 +65,19 @@ async fn index_events(
     while !stop.is_cancelled() {
         changes.mark_unchanged();
         // Load the flag before taking the view, so that the view is at least as recent.
-        let has_all = has_all.load(Ordering::Relaxed);
+        let is_state_current = is_state_current.load(Ordering::Relaxed);
         let view = ctx.replicated.local_view();
-        let (model, source) = (Arc::clone(&ctx.read_model), source.clone());
+
+        let read_model = Arc::clone(&ctx.read_model);
+        let source = source.clone();
         let store = Arc::clone(&ctx.store);
-        let done = tokio::task::spawn_blocking(move || {
-            let done = model.catch_up(&source, (&view.state, has_all), &store);
-            if let Err(error) = &done {
-                model.handle_catch_up_error(error);
-            }
-            done
+        let update = blocking(move || {
+            read_model
+                .catch_up(&source, &view.state, is_state_current, &store)
+                .inspect_err(|error| read_model.handle_catch_up_error(error))
         });
-        if let Some(pause_max) = pause_max(done.await) {
+
+        if let Some(pause_max) = pause_max(update.await) {
             tokio::select! {
                 // Cancel-safe: a timer and a cancellation token.
                 () = tokio::time::sleep(pause) => {}
@@ -81,10 +87,11 @@ async fn index_events(
             continue;
         }
         pause = RETRY_MIN;
+
         // Each batch wakes every database thread, so wait and combine many changes into one batch.
         tokio::select! {
             // Cancel-safe: a timer, a `Notify` that stores its permit, and a cancellation token.
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = tokio::time::sleep(UPDATE_INTERVAL) => {}
             () = ctx.read_model.suspect.notified() => continue,
             () = stop.cancelled() => break,
         }
@@ -98,19 +105,19 @@ async fn index_events(
             () = stop.cancelled() => break,
         }
     }
-    let model = Arc::clone(&ctx.read_model);
-    let flushed = tokio::task::spawn_blocking(move || model.flush()).await;
-    if let Ok(Err(error)) = flushed {
+
+    let read_model = Arc::clone(&ctx.read_model);
+    if let Ok(Err(error)) = blocking(move || read_model.flush()).await {
         let error = error_chain(&error);
         tracing::warn!(error, "failed to flush read model; it will catch up at the next start");
     }
 }
 
 /// Returns the maximum backoff before the next attempt, or `None` if no retry is needed.
-fn pause_max(done: Result<Result<(), ReadModelError>, tokio::task::JoinError>) -> Option<Duration> {
-    match done {
+fn pause_max(result: Result<Result<(), ReadModelError>, BlockingError>) -> Option<Duration> {
+    match result {
         Ok(Ok(())) => None,
-        Ok(Err(ReadModelError::Full)) => Some(FULL_MAX),
+        Ok(Err(ReadModelError::Full)) => Some(DISK_FULL_RETRY_MAX),
         Ok(Err(_)) | Err(_) => Some(RETRY_MAX),
     }
 }

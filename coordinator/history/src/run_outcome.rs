@@ -44,8 +44,8 @@ pub fn is_overtaken(task: &Task) -> bool {
 
 /// Returns the stages whose failure makes the run fail.
 pub(crate) fn failed_stages(run: &Run) -> impl Iterator<Item = &StageName> {
-    let counted = run.stages.iter().filter(|(_, stage)| !stage.auxiliary);
-    counted.filter(|(_, stage)| stage.failed + stage.error > 0).map(|(name, _)| name)
+    let required_stages = run.stages.iter().filter(|(_, stage)| !stage.auxiliary);
+    required_stages.filter(|(_, stage)| stage.failed + stage.error > 0).map(|(name, _)| name)
 }
 
 #[cfg(test)]

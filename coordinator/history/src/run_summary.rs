@@ -25,21 +25,24 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     if view.reason.is_empty() {
         view.reason = describe_hang(state, run).unwrap_or_else(|| describe_idle_stages(state, run));
     }
+
     for stage in &run.pipeline.stages {
-        let shown = stage_base(run, &stage.name, stage.kind.noun(), &stage.needs);
+        let stage_view = stage_base(run, &stage.name, stage.kind.noun(), &stage.needs);
         let queued = run.stages.get(&stage.name).map_or(0, |progress| progress.queued);
         let reason = describe_awaited_approval(run, &stage.name)
             .or_else(|| describe_approval(state, run, stage))
             .or_else(|| describe_held_rollout(state, run, stage))
             .unwrap_or_else(|| describe_queued_tasks(queued));
-        view.stages.extend(shown.map(|shown| v1::Stage { reason, ..shown }));
+        view.stages.extend(stage_view.map(|stage_view| v1::Stage { reason, ..stage_view }));
     }
+
     if view.reason.is_empty() {
-        let waits = view.stages.iter().filter(|stage| !stage.reason.is_empty());
-        let waits: Vec<String> =
-            waits.map(|stage| format!("{}: {}", stage.name, stage.reason)).collect();
-        view.reason = waits.join(", ");
+        let waiting_stages = view.stages.iter().filter(|stage| !stage.reason.is_empty());
+        let wait_reasons: Vec<String> =
+            waiting_stages.map(|stage| format!("{}: {}", stage.name, stage.reason)).collect();
+        view.reason = wait_reasons.join(", ");
     }
+
     add_usage_and_cost(&mut view, state, run);
     view
 }
@@ -57,14 +60,15 @@ pub(crate) fn archived_run_summary(run: &Run, tasks: &[Arc<Task>]) -> v1::Run {
 
 /// Describes the wait if `stage` is a gate that is waiting for manual approval.
 fn describe_approval(state: &State, run: &Run, stage: &Stage) -> Option<String> {
-    let asks = |task: &&Arc<Task>| {
+    let awaits_approval = |task: &&Arc<Task>| {
         let gate = task.gate.as_ref();
         task.state == TaskState::Active
             && gate.is_some_and(|gate| gate.decision == GateDecision::Waiting)
     };
     let StageKind::Gate(_) = stage.kind else { return None };
-    let task = state.stage_tasks(&run.project, &run.name, &stage.name).find(asks)?;
+    let task = state.stage_tasks(&run.project, &run.name, &stage.name).find(awaits_approval)?;
     let gate = task.gate.as_ref()?;
+
     Some(match gate.verdict {
         GateVerdict::Inconclusive if gate.objections.is_empty() => {
             "waiting for approval".to_owned()
@@ -78,9 +82,9 @@ fn describe_approval(state: &State, run: &Run, stage: &Stage) -> Option<String> 
 fn describe_held_rollout(state: &State, run: &Run, stage: &Stage) -> Option<String> {
     let StageKind::Deploy(deploy) = &stage.kind else { return None };
     let task = state.stage_tasks(&run.project, &run.name, &stage.name).next()?;
-    let rolling = state.deployment(&run.project, &deploy.name)?.rolling()?;
-    let is_held = rolling.progress.paused_by.is_some() || rolling.progress.awaits_approval;
-    (is_held && task.revision == Some(rolling.number)).then(|| task.reason.clone())
+    let revision = state.deployment(&run.project, &deploy.name)?.rolling()?;
+    let is_held = revision.progress.paused_by.is_some() || revision.progress.awaits_approval;
+    (is_held && task.revision == Some(revision.number)).then(|| task.reason.clone())
 }
 
 /// Describes how many of a stage's tasks are queued, which the stage's state does not show. Empty
@@ -99,6 +103,7 @@ pub fn base(state: &State, run: &Run) -> v1::Run {
         state.stage_tasks(&run.project, &run.name, stage).next().map(Arc::as_ref)
     };
     let git = &run.git;
+
     v1::Run {
         project: run.project.to_string(),
         name: run.name.to_string(),
@@ -108,7 +113,11 @@ pub fn base(state: &State, run: &Run) -> v1::Run {
         created_ms: run.created_at.0,
         started_ms: run.started_at.map_or(0, |at| at.0),
         ended_ms: run.ended_at.map_or(0, |at| at.0),
-        alias_warnings: run.alias_moves.values().filter_map(|it| it.warning.clone()).collect(),
+        alias_warnings: run
+            .alias_moves
+            .values()
+            .filter_map(|alias_move| alias_move.warning.clone())
+            .collect(),
         outcome: run_outcome(run, first_task).to_owned(),
         git: Some(v1::Git {
             commit: git.commit.clone(),
@@ -127,14 +136,14 @@ pub fn base(state: &State, run: &Run) -> v1::Run {
         energy_joules: None,
         cost_micros: BTreeMap::new(),
         code_root: run.code_root.map(|root| root.to_string()).unwrap_or_default(),
-        reason: run.cancelled.clone().unwrap_or_else(|| failed(run)),
+        reason: run.cancelled.clone().unwrap_or_else(|| describe_failure(run)),
         again: run.again.as_ref().map(ToString::to_string).unwrap_or_default(),
         trigger: trigger(run),
         pinned: run.pinned.iter().map(|(source, pin)| (source.clone(), pin.number)).collect(),
         registered: run
             .registered
             .iter()
-            .map(|(name, it)| (name.clone(), it.to_string()))
+            .map(|(name, version)| (name.clone(), version.to_string()))
             .collect(),
         no_promote: run.policy.no_promote.clone().unwrap_or_default(),
         waiting_for: String::new(),
@@ -162,50 +171,55 @@ pub fn stage_base(
 }
 
 /// Describes which stages made a run fail. Empty if the run is unfinished or succeeded.
-fn failed(run: &Run) -> String {
+fn describe_failure(run: &Run) -> String {
     let names: Vec<&str> = failed_stages(run).map(StageName::as_str).collect();
-    match run.state.is_final() && !names.is_empty() {
-        true => format!("{} did not succeed", names.join(", ")),
-        false => String::new(),
+    if !run.state.is_final() || names.is_empty() {
+        return String::new();
     }
+    format!("{} did not succeed", names.join(", "))
 }
 
 /// Adds the run's resource usage, its total cost and the cost of each stage to `view`.
 pub fn add_usage_and_cost(view: &mut v1::Run, state: &State, run: &Run) {
-    let over = run.stages.iter().map(|(name, progress)| (name.as_str(), progress.spent.clone()));
-    let mut stages: BTreeMap<&str, ResourceUsage> = over.collect();
+    let finished_usage =
+        run.stages.iter().map(|(name, progress)| (name.as_str(), progress.spent.clone()));
+    let mut usage_by_stage: BTreeMap<&str, ResourceUsage> = finished_usage.collect();
     for (stage, attempt) in attempts_with_devices(state, run) {
-        *stages.entry(stage.as_str()).or_default() += attempt.spent(state.clock.wall);
+        *usage_by_stage.entry(stage.as_str()).or_default() += attempt.spent(state.clock.wall);
     }
+
     for stage in &mut view.stages {
-        if let Some(spent) = stages.get(stage.name.as_str()) {
-            stage.cost_micros.clone_from(&spent.cost);
+        if let Some(usage) = usage_by_stage.get(stage.name.as_str()) {
+            stage.cost_micros.clone_from(&usage.cost);
         }
     }
-    let mut sum = ResourceUsage::default();
-    stages.into_values().for_each(|spent| sum += spent);
-    (view.device_ms, view.cpu_ms) = (sum.device_ms, sum.cpu_ms);
-    view.energy_joules = Some(sum.energy_joules).filter(|joules| *joules > 0);
-    view.cost_micros = sum.cost;
+
+    let mut total = ResourceUsage::default();
+    usage_by_stage.into_values().for_each(|usage| total += usage);
+    view.device_ms = total.device_ms;
+    view.cpu_ms = total.cpu_ms;
+    view.energy_joules = Some(total.energy_joules).filter(|joules| *joules > 0);
+    view.cost_micros = total.cost;
 }
 
 /// Names the first stage of a run that hangs now.
 fn describe_hang(state: &State, run: &Run) -> Option<String> {
-    let mut watched = run.pipeline.stages.iter().filter(|stage| {
+    let mut watched_stages = run.pipeline.stages.iter().filter(|stage| {
         (stage.nodes > 1 || stage.hang.is_some())
             && run.stages.get(&stage.name).is_some_and(|progress| progress.active > 0)
     });
-    let hung = watched.find(|stage| {
+    let hung_stage = watched_stages.find(|stage| {
         let mut tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
         tasks.any(|task| task.attempts.last().and_then(Attempt::ongoing_hang).is_some())
     })?;
-    Some(format!("{} hangs", hung.name))
+    Some(format!("{} hangs", hung_stage.name))
 }
 
 /// Describes which stages of a run currently leave devices idle. Usually empty.
 fn describe_idle_stages(state: &State, run: &Run) -> String {
-    let idle = attempts_with_devices(state, run).filter(|(_, attempt)| idle(attempt).is_some());
-    let names: BTreeSet<&str> = idle.map(|(stage, _)| stage.as_str()).collect();
+    let idle_attempts =
+        attempts_with_devices(state, run).filter(|(_, attempt)| idle(attempt).is_some());
+    let names: BTreeSet<&str> = idle_attempts.map(|(stage, _)| stage.as_str()).collect();
     match names.len() {
         0 => String::new(),
         1 => format!("{} has idle devices", names.into_iter().collect::<String>()),
@@ -222,6 +236,7 @@ fn attempts_with_devices<'a>(
     let has_devices = move |stage: &StageName| {
         run.pipeline.stage(stage.as_str()).is_none_or(|stage| stage.resources.gpu.count > 0)
     };
+
     run.stages
         .iter()
         .filter(move |(stage, progress)| progress.active > 0 && has_devices(stage))
@@ -234,13 +249,13 @@ fn attempts_with_devices<'a>(
 
 /// Describes the devices that an attempt currently leaves idle.
 pub fn idle(attempt: &Attempt) -> Option<String> {
-    let is_open = attempt.outcome.is_none();
-    let (node, idle) = attempt
-        .workers
-        .iter()
-        .filter(|_| is_open)
-        .find_map(|worker| Some((&worker.node, worker.idle.as_ref()?)))?;
-    Some(format!("idle devices on {node}: {idle}"))
+    if attempt.outcome.is_some() {
+        return None;
+    }
+
+    let (node, description) =
+        attempt.workers.iter().find_map(|worker| Some((&worker.node, worker.idle.as_ref()?)))?;
+    Some(format!("idle devices on {node}: {description}"))
 }
 
 #[cfg(test)]

@@ -6,33 +6,34 @@ use runyard_state::entity::{Approval, GroupName, Run, RunHold};
 
 /// Returns the event that started the run, or `None` for a run started by hand.
 pub(crate) fn trigger(run: &Run) -> Option<v1::Trigger> {
-    let of_data = run.policy.firing.as_ref().map(|firing| v1::Trigger {
+    let data_trigger = run.policy.firing.as_ref().map(|firing| v1::Trigger {
         kind: firing.data.kind().to_owned(),
         data: firing.data.to_string(),
         data_version: firing.version,
         causes: firing.causes.iter().map(ToString::to_string).collect(),
         ..Default::default()
     });
-    let Some(trigger) = &run.policy.trigger else { return of_data };
-    let pull = run.policy.pull_request().cloned().unwrap_or_default();
+    let Some(trigger) = &run.policy.trigger else { return data_trigger };
+
+    let pull_request = run.policy.pull_request().cloned().unwrap_or_default();
     Some(v1::Trigger {
         kind: trigger.event.kind().to_owned(),
         repository: trigger.repository.to_string(),
         file: trigger.file.clone(),
         r#ref: trigger.git_ref.clone(),
-        pull_request: pull.number,
-        base_branch: pull.base,
-        fork: pull.fork,
-        awaits_approval: pull.approval == Approval::Pending && !run.state.is_final(),
-        approver: match pull.approval {
+        pull_request: pull_request.number,
+        base_branch: pull_request.base,
+        fork: pull_request.fork,
+        awaits_approval: pull_request.approval == Approval::Pending && !run.state.is_final(),
+        approver: match pull_request.approval {
             Approval::Given(user) => user,
             Approval::NotNeeded | Approval::Pending => String::new(),
         },
-        changed_gates: pull.changed_gates.iter().map(ToString::to_string).collect(),
+        changed_gates: pull_request.changed_gates.iter().map(ToString::to_string).collect(),
         awaits_gate_approval: false,
         warnings: trigger.warnings.clone(),
         withheld_secrets: trigger.withheld_secrets.iter().map(ToString::to_string).collect(),
-        ..of_data.unwrap_or_default()
+        ..data_trigger.unwrap_or_default()
     })
 }
 

@@ -29,21 +29,24 @@ impl<T> ValuesByName<T> {
         if let Some(values) = self.0.get(key) {
             return values.iter().map(|(_, value)| value).collect();
         }
-        let Some((wanted, name)) = key.split_once(':') else { return Vec::new() };
-        let is_wanted = |task: &str| task == wanted || task.split('[').next() == Some(wanted);
+
+        let Some((qualifier, name)) = key.split_once(':') else { return Vec::new() };
+        let matches_qualifier =
+            |task: &str| task == qualifier || task.split('[').next() == Some(qualifier);
         let values = self.0.get(name).into_iter().flatten();
-        values.filter(|(task, _)| is_wanted(task)).map(|(_, value)| value).collect()
+        values.filter(|(task, _)| matches_qualifier(task)).map(|(_, value)| value).collect()
     }
 
     /// Lists each value under its name, or under its task and name unless `is_same` holds for all
     /// values of the name.
     fn by_key(&self, is_same: fn(&T, &T) -> bool) -> impl Iterator<Item = (Cow<'_, str>, &T)> {
         self.0.iter().flat_map(move |(name, values)| {
-            let is_one = values.windows(2).all(|two| is_same(&two[0].1, &two[1].1));
-            let listed = values.iter().take(if is_one { 1 } else { usize::MAX });
-            listed.map(move |(task, value)| match is_one {
-                true => (Cow::from(name), value),
-                false => (qualified_name(task, name).into(), value),
+            let all_equal = values.windows(2).all(|pair| is_same(&pair[0].1, &pair[1].1));
+            let listed_values = values.iter().take(if all_equal { 1 } else { usize::MAX });
+            listed_values.map(move |(task, value)| {
+                let key =
+                    if all_equal { Cow::from(name) } else { qualified_name(task, name).into() };
+                (key, value)
             })
         })
     }
@@ -94,12 +97,13 @@ pub fn representative_tasks<'a>(
     tasks: impl IntoIterator<Item = &'a Task>,
 ) -> Vec<Vec<NamedTask<'a>>> {
     let tasks: Vec<&Task> = tasks.into_iter().collect();
-    let of_stage = |tasks: &[&'a Task]| {
+    let stage_representatives = |tasks: &[&'a Task]| {
         let first = tasks.first()?;
         let Parent::Stage { stage, .. } = &first.key.parent else { return None };
         if run.stages.get(stage)?.auxiliary {
             return None;
         }
+
         Some(match first.sweep() {
             None => tasks.iter().map(|task| NamedTask::new(task)).collect(),
             Some(_) => {
@@ -107,25 +111,30 @@ pub fn representative_tasks<'a>(
             }
         })
     };
-    tasks.chunk_by(|a, b| a.key.parent == b.key.parent).filter_map(of_stage).collect()
+
+    tasks.chunk_by(|a, b| a.key.parent == b.key.parent).filter_map(stage_representatives).collect()
 }
 
 fn best_trial<'a>(run: &Run, stage: &StageName, tasks: &[&'a Task]) -> Option<&'a Task> {
     if let Some(best) = tasks.first()?.sweep()?.best {
         return tasks.iter().copied().find(|task| task.key.index == Some(best.number));
     }
+
     let metric = &run.pipeline.stage(stage.as_str())?.tune.as_ref()?.metric;
-    let scored = tasks.iter().filter_map(|task| {
+    let losses = tasks.iter().filter_map(|task| {
         let is_complete = task.state == TaskState::Succeeded && task.trial()?.confirms.is_none();
-        let value = task.result.metrics.get(&metric.name).filter(|it| it.is_finite())?;
+        let value = task.result.metrics.get(&metric.name).filter(|value| value.is_finite())?;
         is_complete.then_some((metric.loss(*value), *task))
     });
-    scored.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, task)| task)
+    losses.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, task)| task)
 }
 
 /// Returns the attempt that produced a cached task's result, which only its reason records.
 pub fn producing_attempt(task: &Task) -> Option<AttemptKey> {
-    let (_, attempt) = task.cache_reason.rsplit_once(' ').filter(|_| task.cached)?;
+    if !task.cached {
+        return None;
+    }
+    let (_, attempt) = task.cache_reason.rsplit_once(' ')?;
     AttemptKey::parse(&task.key.project, attempt).ok()
 }
 
@@ -142,22 +151,26 @@ impl RunValues {
     /// Returns the parameters of `stages`, and no metrics.
     pub fn params_of(run: Option<&Run>, stages: &[Vec<NamedTask<'_>>]) -> Self {
         let mut values = Self::default();
-        let single = || stages.iter().filter(|tasks| tasks.len() == 1).flatten();
+        let sole_tasks = || stages.iter().filter(|tasks| tasks.len() == 1).flatten();
         for (name, value) in run.into_iter().flat_map(|run| &run.params) {
             // A trial's value replaces the parameter's default.
-            if single().all(|own| own.task.values_in.get(name).is_none()) {
+            if sole_tasks().all(|named_task| named_task.task.values_in.get(name).is_none()) {
                 values.params.insert("", name, value.clone());
             }
         }
-        for own in single() {
-            for (name, value) in own.task.values_in.iter() {
-                values.params.insert(&own.name, name, value.to_owned());
+
+        for named_task in sole_tasks() {
+            for (name, value) in named_task.task.values_in.iter() {
+                values.params.insert(&named_task.name, name, value.to_owned());
             }
         }
-        for own in stages.iter().flat_map(|tasks| tasks.iter().take(TASKS_LISTED_MAX)) {
-            let itself = own.task.attempts.first().map(|_| own.task.key.clone());
-            let source = producing_attempt(own.task).map(|attempt| attempt.task).or(itself);
-            values.sources.extend(source.map(|source| (own.name.clone(), source)));
+
+        for named_task in stages.iter().flat_map(|tasks| tasks.iter().take(TASKS_LISTED_MAX)) {
+            let key_if_started =
+                named_task.task.attempts.first().map(|_| named_task.task.key.clone());
+            let source =
+                producing_attempt(named_task.task).map(|attempt| attempt.task).or(key_if_started);
+            values.sources.extend(source.map(|source| (named_task.name.clone(), source)));
         }
         values
     }
@@ -170,22 +183,26 @@ impl RunValues {
     ) -> Self {
         let stages = representative_tasks(run, tasks);
         let mut values = Self::params_of(Some(run), &stages);
+
         for tasks in &stages {
-            let mut of_stage = ValuesByName::default();
-            for own in tasks {
-                for (name, value) in last_values(own.task).iter() {
-                    if of_stage.0.len() < METRIC_NAMES_MAX || of_stage.0.contains_key(name) {
-                        of_stage.insert(&own.name, name, *value);
+            let mut stage_metrics = ValuesByName::default();
+            for named_task in tasks {
+                for (name, value) in last_values(named_task.task).iter() {
+                    if stage_metrics.0.len() < METRIC_NAMES_MAX
+                        || stage_metrics.0.contains_key(name)
+                    {
+                        stage_metrics.insert(&named_task.name, name, *value);
                     }
                 }
             }
-            for (name, mut reported) in of_stage.0 {
-                if reported.len() > TASKS_LISTED_MAX {
-                    keep_extremes(&mut reported);
+
+            for (name, mut task_values) in stage_metrics.0 {
+                if task_values.len() > TASKS_LISTED_MAX {
+                    keep_extremes(&mut task_values);
                 }
-                let all = &mut values.metrics.0;
-                if all.len() < METRIC_NAMES_MAX || all.contains_key(&name) {
-                    all.entry(name).or_default().append(&mut reported);
+                let run_metrics = &mut values.metrics.0;
+                if run_metrics.len() < METRIC_NAMES_MAX || run_metrics.contains_key(&name) {
+                    run_metrics.entry(name).or_default().append(&mut task_values);
                 }
             }
         }

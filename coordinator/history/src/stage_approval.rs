@@ -17,6 +17,7 @@ pub fn approval_view(run: &Run, stage: &StageName) -> Option<v1::StageApproval> 
         None if run.awaited_approver(stage).is_some() => "waiting",
         None => "undecided",
     };
+
     Some(v1::StageApproval {
         role: role.as_str().to_owned(),
         state: state.to_owned(),
@@ -26,8 +27,8 @@ pub fn approval_view(run: &Run, stage: &StageName) -> Option<v1::StageApproval> 
         reason: decision.map(|decision| decision.reason.clone()).unwrap_or_default(),
         objections: request
             .iter()
-            .flat_map(|it| &it.objections)
-            .map(|it| it.message.clone())
+            .flat_map(|request| &request.objections)
+            .map(|objection| objection.message.clone())
             .collect(),
     })
 }

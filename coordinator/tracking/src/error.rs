@@ -5,6 +5,7 @@ use std::sync::Arc;
 use runyard_blobs::StoreError;
 use runyard_blobs::tree::TreeError;
 use runyard_support::error_chain;
+use runyard_transport::task::BlockingError;
 
 /// Why a request failed. Each variant names the MLflow error code that fits it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -34,13 +35,13 @@ pub enum TrackingError {
 }
 
 impl TrackingError {
-    pub(crate) fn damaged(what: impl std::fmt::Display) -> Self {
+    pub(crate) fn damaged(cause: impl std::fmt::Display) -> Self {
         Self::Internal(format!(
-            "cannot read the tracking data: {what}; run `runyard storage check`"
+            "cannot read the tracking data: {cause}; run `runyard storage check`"
         ))
     }
 
-    fn of_store(error: &StoreError) -> Self {
+    fn from_store_error(error: &StoreError) -> Self {
         let cause = error_chain(error);
         if error.is_full() {
             Self::Refused(format!("cannot store tracking data: {cause}; free some space"))
@@ -54,13 +55,13 @@ impl TrackingError {
 
 impl From<StoreError> for TrackingError {
     fn from(error: StoreError) -> Self {
-        Self::of_store(&error)
+        Self::from_store_error(&error)
     }
 }
 
 impl From<Arc<StoreError>> for TrackingError {
     fn from(error: Arc<StoreError>) -> Self {
-        Self::of_store(&error)
+        Self::from_store_error(&error)
     }
 }
 
@@ -73,6 +74,12 @@ impl From<TreeError> for TrackingError {
 impl From<tokio::task::JoinError> for TrackingError {
     fn from(error: tokio::task::JoinError) -> Self {
         Self::Internal(format!("failed to access the tracking data: {error}"))
+    }
+}
+
+impl From<BlockingError> for TrackingError {
+    fn from(error: BlockingError) -> Self {
+        error.0.into()
     }
 }
 

@@ -46,43 +46,45 @@ pub const ORDER_TERMS_MAX: usize = 20;
 /// The memory that an entry of a map takes besides its text.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 100;
 
-pub(crate) fn check_length(what: &str, text: &str, most: usize) -> Result<(), TrackingError> {
-    if text.len() <= most || text.chars().count() <= most {
-        return Ok(());
-    }
-    Err(TrackingError::Invalid(format!("'{what}' exceeds the maximum length of {most} characters")))
-}
-
-pub(crate) fn check_optional(
-    what: &str,
-    text: &Option<String>,
-    most: usize,
-) -> Result<(), TrackingError> {
-    text.iter().try_for_each(|text| check_length(what, text, most))
-}
-
-pub(crate) fn check_count(what: &str, count: usize, most: usize) -> Result<(), TrackingError> {
-    if count <= most {
+pub(crate) fn check_length(field: &str, text: &str, chars_max: usize) -> Result<(), TrackingError> {
+    if text.len() <= chars_max || text.chars().count() <= chars_max {
         return Ok(());
     }
     Err(TrackingError::Invalid(format!(
-        "A request can contain at most {most} {what}. Got {count} {what}. Please split up {what} \
+        "'{field}' exceeds the maximum length of {chars_max} characters"
+    )))
+}
+
+pub(crate) fn check_optional(
+    field: &str,
+    text: &Option<String>,
+    chars_max: usize,
+) -> Result<(), TrackingError> {
+    text.iter().try_for_each(|text| check_length(field, text, chars_max))
+}
+
+pub(crate) fn check_count(items: &str, count: usize, limit: usize) -> Result<(), TrackingError> {
+    if count <= limit {
+        return Ok(());
+    }
+    Err(TrackingError::Invalid(format!(
+        "A request can contain at most {limit} {items}. Got {count} {items}. Please split up {items} \
          across multiple requests and try again."
     )))
 }
 
-pub(crate) fn check_id(what: &str, id: &str) -> Result<(), TrackingError> {
+pub(crate) fn check_id(field: &str, id: &str) -> Result<(), TrackingError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     if (1..=256).contains(&id.len()) && id.bytes().all(is_allowed) {
         return Ok(());
     }
-    Err(TrackingError::Invalid(format!("Invalid {what}: '{}'", shown(id))))
+    Err(TrackingError::Invalid(format!("Invalid {field}: '{}'", shown(id))))
 }
 
 /// Checks the name of a metric, parameter or tag by MLflow's rules.
 pub fn check_key(key: &str) -> Result<(), TrackingError> {
     check_length("key", key, KEY_CHARS_MAX)?;
-    let why = if !key.chars().all(|c| c.is_alphanumeric() || "_-. :/".contains(c)) {
+    let reason = if !key.chars().all(|c| c.is_alphanumeric() || "_-. :/".contains(c)) {
         "Names may only contain alphanumerics, underscores (_), dashes (-), periods (.), spaces \
          ( ), colon(:) and slashes (/)."
     } else if key.starts_with("..") || key.split('/').any(|part| matches!(part, "" | "." | "..")) {
@@ -91,9 +93,10 @@ pub fn check_key(key: &str) -> Result<(), TrackingError> {
     } else {
         return Ok(());
     };
+
     let key = shown(key);
     Err(TrackingError::Invalid(format!(
-        "Invalid value \"{key}\" for parameter 'key' supplied: {why}"
+        "Invalid value \"{key}\" for parameter 'key' supplied: {reason}"
     )))
 }
 
@@ -128,6 +131,7 @@ pub(crate) fn check_metric(metric: &LoggedMetric) -> Result<(), TrackingError> {
             metric.point.timestamp_ms, metric.key
         )));
     }
+
     check_optional("dataset name", &metric.dataset_name, NAME_CHARS_MAX)?;
     check_optional("dataset digest", &metric.dataset_digest, 36)
 }
@@ -160,13 +164,13 @@ pub(crate) fn check_dataset(input: &DatasetInput) -> Result<(), TrackingError> {
     })
 }
 
-/// Checks that `owner` may have `count` of `what`.
-pub(crate) fn check_names(owner: &str, what: &str, count: usize) -> Result<(), TrackingError> {
+/// Checks that `owner` may have `count` of `items`.
+pub(crate) fn check_names(owner: &str, items: &str, count: usize) -> Result<(), TrackingError> {
     if count <= NAMES_MAX {
         return Ok(());
     }
     Err(TrackingError::Invalid(format!(
-        "{owner} can have at most {NAMES_MAX} {what}; keep steps and IDs out of names, or log such \
+        "{owner} can have at most {NAMES_MAX} {items}; keep steps and IDs out of names, or log such \
          details as an artifact"
     )))
 }
@@ -176,7 +180,7 @@ fn check_metadata(
     counts: &[(&str, usize)],
     bytes: usize,
 ) -> Result<(), TrackingError> {
-    counts.iter().try_for_each(|(what, count)| check_names(owner, what, *count))?;
+    counts.iter().try_for_each(|(items, count)| check_names(owner, items, *count))?;
     if bytes <= METADATA_BYTES_MAX {
         return Ok(());
     }
@@ -193,14 +197,14 @@ pub(crate) fn map_bytes(map: &BTreeMap<String, String>) -> usize {
 
 /// Returns the size of a run's parameters, tags, inputs and outputs.
 pub(crate) fn run_bytes(run: &TrackedRun) -> usize {
-    let datasets = run.dataset_inputs.iter().map(|input| {
+    let dataset_bytes = run.dataset_inputs.iter().map(|input| {
         let texts = [&input.name, &input.source_type, &input.source].into_iter();
         let texts = texts.chain(&input.schema).chain(&input.profile);
         texts.map(String::len).sum::<usize>() + map_bytes(&input.tags)
     });
-    let links = run.dataset_inputs.len() + run.model_inputs.len() + run.model_outputs.len();
-    let maps = map_bytes(&run.params) + map_bytes(&run.tags);
-    maps + datasets.sum::<usize>() + links * ENTRY_OVERHEAD_BYTES
+    let link_count = run.dataset_inputs.len() + run.model_inputs.len() + run.model_outputs.len();
+    let params_and_tags_bytes = map_bytes(&run.params) + map_bytes(&run.tags);
+    params_and_tags_bytes + dataset_bytes.sum::<usize>() + link_count * ENTRY_OVERHEAD_BYTES
 }
 
 pub(crate) fn check_experiment(experiment: &Experiment) -> Result<(), TrackingError> {
@@ -225,7 +229,7 @@ pub(crate) fn check_run(run: &TrackedRun) -> Result<(), TrackingError> {
 /// Parses a path below an artifact directory. It cannot leave that directory, here or on a client
 /// that downloads it, even on Windows.
 pub(crate) fn parse_artifact_path(text: &str) -> Result<RelPath, TrackingError> {
-    let why = match RelPath::parse(text) {
+    let reason = match RelPath::parse(text) {
         Err(error) => error.to_string(),
         Ok(_) if text.split(['/', '\\']).any(|name| name == "..") => {
             format!("`{}` escapes its directory with `..`", shown(text))
@@ -235,5 +239,5 @@ pub(crate) fn parse_artifact_path(text: &str) -> Result<RelPath, TrackingError> 
         }
         Ok(path) => return Ok(path),
     };
-    Err(TrackingError::Invalid(format!("Invalid artifact path: {why}")))
+    Err(TrackingError::Invalid(format!("Invalid artifact path: {reason}")))
 }

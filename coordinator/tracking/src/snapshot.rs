@@ -44,9 +44,9 @@ impl TrackingSnapshot {
     /// Checks that the metadata may grow. Without a limit, a loop that creates runs could exhaust
     /// the memory of every leader that loads them.
     pub(crate) fn check_has_room(&self) -> Result<(), TrackingError> {
-        let tables =
+        let table_bytes =
             [self.experiments.bytes, self.runs.bytes, self.models.bytes, self.documents.bytes];
-        if (tables.iter().sum::<usize>() as u64) < self.memory_bytes_max {
+        if (table_bytes.iter().sum::<usize>() as u64) < self.memory_bytes_max {
             return Ok(());
         }
         Err(TrackingError::Refused(format!(

@@ -30,8 +30,8 @@ pub(crate) fn compress_record(record: &impl Serialize) -> Result<Vec<u8>, Tracki
 }
 
 pub(crate) fn decompress_record<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TrackingError> {
-    let plain = zstd::stream::decode_all(bytes).map_err(TrackingError::damaged)?;
-    runyard_types::decode("a record", &plain)
+    let decompressed = zstd::stream::decode_all(bytes).map_err(TrackingError::damaged)?;
+    runyard_types::decode("a record", &decompressed)
         .map_err(|error| TrackingError::damaged(runyard_support::error_chain(&error)))
 }
 

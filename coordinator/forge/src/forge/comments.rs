@@ -18,12 +18,15 @@ impl Forge {
         if self.api.kind == ForgeKind::GitLab {
             path.push_str("?order_by=created_at&sort=asc");
         }
+
         match self.pages.list::<CommentJson>(&self.api, &operation, &path).await {
-            Ok(all) => Ok(all.into_iter().filter_map(CommentJson::into_comment).collect()),
+            Ok(comments) => {
+                Ok(comments.into_iter().filter_map(CommentJson::into_comment).collect())
+            }
             Err(error) => {
-                let list =
+                let collection =
                     if self.api.kind == ForgeKind::GitLab { "merge_requests" } else { "pulls" };
-                Err(self.permanent_if_missing(error, &format!("{list}/{number}")).await)
+                Err(self.permanent_if_missing(error, &format!("{collection}/{number}")).await)
             }
         }
     }
@@ -42,32 +45,36 @@ impl Forge {
         let operation = format!("write the comment on pull request {number}");
         let text = text::fit_comment(self.api.kind, marker, body);
         let payload = json!({ "body": text });
-        self.identify_own_user().await?;
+
+        self.identify_token_user().await?;
         let mut comments = self.comments(number).await?;
         comments.retain(|comment| comment.body.starts_with(marker));
-        let is_ours = |comment: &&Comment| self.own_user.get() == Some(&comment.author_id);
+        let is_ours = |comment: &&Comment| self.token_user_id.get() == Some(&comment.author_id);
 
         if !comments.iter().any(|comment| is_ours(&comment)) {
             let path = self.comments_path(number);
             let request = ApiRequest::new(&operation, Method::POST, &path).json(&payload);
-            let created: CommentJson =
+            let new_comment: CommentJson =
                 self.api.parse(&operation, &self.api.send(request).await?)?;
-            let Some(created) = created.into_comment().filter(|one| one.author_id != 0) else {
+            let Some(new_comment) =
+                new_comment.into_comment().filter(|comment| comment.author_id != 0)
+            else {
                 return Ok(());
             };
             // An app learns its user only here, and may now recognize an earlier comment.
-            self.own_user.get_or_init(|| created.author_id);
-            comments.push(Comment { body: text.clone(), ..created });
+            self.token_user_id.get_or_init(|| new_comment.author_id);
+            comments.push(Comment { body: text.clone(), ..new_comment });
         }
 
-        let ours: Vec<_> = comments.iter().filter(is_ours).collect();
-        let Some((oldest, duplicates)) = ours.split_first() else { return Ok(()) };
+        let our_comments: Vec<_> = comments.iter().filter(is_ours).collect();
+        let Some((oldest, duplicates)) = our_comments.split_first() else { return Ok(()) };
         if oldest.body.replace('\r', "").trim_end() != text {
             let method =
                 if self.api.kind == ForgeKind::GitLab { Method::PUT } else { Method::PATCH };
             let path = self.comment_path(number, oldest.id);
             self.api.send(ApiRequest::new(&operation, method, &path).json(&payload)).await?;
         }
+
         for duplicate in duplicates {
             let path = self.comment_path(number, duplicate.id);
             self.api.send(ApiRequest::new(&operation, Method::DELETE, &path)).await?;
@@ -83,10 +90,10 @@ impl Forge {
 
     /// Looks up the token's user. Tokens of GitHub Apps and Actions, and Gitea tokens without the
     /// `read:user` scope, may not ask, so their user stays unknown until they create a comment.
-    async fn identify_own_user(&self) -> Result<(), ForgeError> {
-        if self.own_user.get().is_none() {
+    async fn identify_token_user(&self) -> Result<(), ForgeError> {
+        if self.token_user_id.get().is_none() {
             match self.api.get::<UserJson>("look up the token's user", "user").await {
-                Ok(user) if user.id() != 0 => _ = self.own_user.set(user.id()),
+                Ok(user) if user.id() != 0 => _ = self.token_user_id.set(user.id()),
                 Err(error) if !error.has_status(403) => return Err(error),
                 Ok(_) | Err(_) => {}
             }

@@ -17,9 +17,11 @@ impl Forge {
     /// Sets a status on a commit, shortened to the forge's limits. The call can be repeated.
     pub async fn set_status(&self, commit: &str, status: &CommitStatus) -> Result<(), ForgeError> {
         if !is_commit_id(commit) {
-            let (cause, remedy) = ("the commit ID is malformed", "use the full commit ID");
+            let cause = "the commit ID is malformed";
+            let remedy = "use the full commit ID";
             return Err(ForgeError::new("set a commit status", cause, remedy).permanent_if(true));
         }
+
         let kind = self.api.kind;
         let post = StatusPost {
             forge: self,
@@ -31,6 +33,7 @@ impl Forge {
             ForgeKind::GitLab => post.send_to_gitlab().await,
             ForgeKind::GitHub | ForgeKind::Gitea => post.send(&self.repository, None).await,
         };
+
         match result {
             Err(error) if is_missing_commit(&error) => {
                 Err(error.permanent_if(true).with_remedy(MISSING_COMMIT_REMEDY))
@@ -59,19 +62,24 @@ impl StatusPost<'_> {
         let mut requests: Vec<MergeRequestJson> =
             api.get(&self.operation, &format!("{path}?per_page=100")).await?;
         requests.sort_by_key(|request| !request.is_open_at(self.commit));
-        let own = requests.iter().find(|one| !one.is_fork() && one.is_open_at(self.commit));
+
         // The project itself comes first, so that a fork cannot divert the status of its commits.
-        let result = self.send(repository, own.map(|own| own.source_branch.as_str())).await;
-        let fork = requests.iter().find(|request| request.is_fork());
-        let Some(fork) = fork.filter(|_| result.as_ref().is_err_and(is_missing_commit)) else {
+        let branch_request =
+            requests.iter().find(|request| !request.is_fork() && request.is_open_at(self.commit));
+        let branch = branch_request.map(|request| request.source_branch.as_str());
+        let result = self.send(repository, branch).await;
+        if !result.as_ref().is_err_and(is_missing_commit) {
             return result;
-        };
+        }
+
+        let Some(fork) = requests.iter().find(|request| request.is_fork()) else { return result };
         if let Some(project) = fork.source_project_id {
             match self.send(&format!("projects/{project}"), Some(&fork.source_branch)).await {
                 Err(error) if error.has_status(403) || error.has_status(404) => {}
                 result => return result,
             }
         }
+
         // The token may not write to the fork, so the status is at least shown on the commit.
         self.send(repository, Some(&fork.head_ref())).await
     }
@@ -81,6 +89,7 @@ impl StatusPost<'_> {
         if let Some(git_ref) = git_ref {
             payload["ref"] = git_ref.into();
         }
+
         let path = format!("{repository}/statuses/{}", self.commit);
         let request = ApiRequest::new(&self.operation, Method::POST, &path).json(&payload);
         match self.forge.api.send(request).await {
@@ -99,6 +108,7 @@ fn payload(kind: ForgeKind, status: CommitStatus) -> Value {
         StatusState::Failure => "failure",
         StatusState::Error => "error",
     };
+
     let mut payload = json!({ "state": state, "description": status.description });
     payload[if kind == ForgeKind::GitLab { "name" } else { "context" }] = status.context.into();
     if let Some(link) = status.link {

@@ -20,27 +20,27 @@ pub fn run_at(
     archive: &Archive,
     offset: u64,
 ) -> Result<(Arc<Run>, Vec<Arc<Task>>), ArchiveError> {
-    let mut found = None;
+    let mut run_and_tasks = None;
     // A large run continues in the following segments.
-    for segment in segments_in(store, project, archive, offset..u64::MAX)? {
-        let opened = Segment::open(store.get_blob(project, &segment.digest)?)?;
-        if gather(&opened, offset.max(segment.from), &mut found)? {
+    for reference in segments_in(store, project, archive, offset..u64::MAX)? {
+        let segment = Segment::open(store.get_blob(project, &reference.digest)?)?;
+        if collect_run_records(&segment, offset.max(reference.from), &mut run_and_tasks)? {
             break;
         }
     }
-    found.ok_or_else(|| ArchiveError::Damaged(format!("no run starts at offset {offset}")))
+    run_and_tasks.ok_or_else(|| ArchiveError::Damaged(format!("no run starts at offset {offset}")))
 }
 
-/// Collects the records of one run from `offset` into `found`. Returns `true` on reaching a record
+/// Collects the records of one run from `offset` into `run_and_tasks`. Returns `true` on reaching a record
 /// that does not belong to the run.
-fn gather(
+fn collect_run_records(
     segment: &Segment,
     offset: u64,
-    found: &mut Option<(Arc<Run>, Vec<Arc<Task>>)>,
+    run_and_tasks: &mut Option<(Arc<Run>, Vec<Arc<Task>>)>,
 ) -> Result<bool, ArchiveError> {
     for record in segment.records_from(offset) {
-        match (part(&record?)?, &mut *found) {
-            (Some(ArchiveRecord::Run(run)), None) => *found = Some((run, Vec::new())),
+        match (decode_record(&record?)?, &mut *run_and_tasks) {
+            (Some(ArchiveRecord::Run(run)), None) => *run_and_tasks = Some((run, Vec::new())),
             (Some(ArchiveRecord::Task(task)), Some((_, tasks))) => tasks.push(task),
             _ => return Ok(true),
         }
@@ -49,15 +49,15 @@ fn gather(
 }
 
 /// Decodes a record. Returns `None` if it was deleted.
-pub(super) fn part(record: &SegmentRecord) -> Result<Option<ArchiveRecord>, ArchiveError> {
-    match record.data.is_empty() {
-        true => Ok(None),
-        false => Ok(Some(decode("an archive record", &record.data)?)),
+pub(super) fn decode_record(record: &SegmentRecord) -> Result<Option<ArchiveRecord>, ArchiveError> {
+    if record.data.is_empty() {
+        return Ok(None);
     }
+    Ok(Some(decode("an archive record", &record.data)?))
 }
 
 /// Maximum assumed clock skew between leaders.
-pub(super) const CLOCKS_MS: u64 = 10 * 60_000;
+pub(super) const CLOCK_SKEW_MAX_MS: u64 = 10 * 60_000;
 
 /// Returns the events of an archived run in order, given its archive offset and creation time.
 ///
@@ -68,26 +68,28 @@ pub(crate) fn read_archived_run_events(
     project: &ProjectName,
     archive: &Archive,
     run: &RunName,
-    (offset, created_ms): (u64, u64),
+    offset: u64,
+    created_ms: u64,
 ) -> Result<Vec<Event>, ArchiveError> {
     let mut from = 0;
     for segment in newest_first(store, project, archive.manifest) {
         let segment = segment?;
-        if segment.last_at_ms.saturating_add(CLOCKS_MS) < created_ms {
+        if segment.last_at_ms.saturating_add(CLOCK_SKEW_MAX_MS) < created_ms {
             from = segment.to;
             break;
         }
     }
-    let mut found = Vec::new();
-    for_each_record_in_span(store, project, archive, from..offset + 1, |_, part| {
-        if let ArchiveRecord::Event(event) = part
+
+    let mut events = Vec::new();
+    for_each_record_in_span(store, project, archive, from..offset + 1, |_, record| {
+        if let ArchiveRecord::Event(event) = record
             && event.kind.run() == Some(run)
         {
-            found.push(Event::clone(&event));
+            events.push(Event::clone(&event));
         }
         Ok::<_, ArchiveError>(())
     })?;
-    Ok(found)
+    Ok(events)
 }
 
 /// Visits, in order, the records of all segments that overlap `span`, starting at `span.start`.
@@ -117,20 +119,21 @@ pub(crate) fn segments_in(
     Ok(segments)
 }
 
-/// Visits the records of `segment` in order, starting at offset `from`.
+/// Visits the records of one segment in order, starting at offset `from`.
 pub(crate) fn for_each_record_in_segment<E: From<ArchiveError>>(
     store: &BlobStore,
     project: &ProjectName,
-    segment: &SegmentRef,
+    reference: &SegmentRef,
     from: u64,
     mut visit: impl FnMut(u64, ArchiveRecord) -> Result<(), E>,
 ) -> Result<(), E> {
-    let bytes = store.get_blob(project, &segment.digest).map_err(ArchiveError::from)?;
-    let opened = Segment::open(bytes).map_err(ArchiveError::from)?;
-    for record in opened.records_from(from) {
+    let bytes = store.get_blob(project, &reference.digest).map_err(ArchiveError::from)?;
+    let segment = Segment::open(bytes).map_err(ArchiveError::from)?;
+
+    for record in segment.records_from(from) {
         let record = record.map_err(ArchiveError::from)?;
-        if let Some(part) = part(&record)? {
-            visit(record.offset, part)?;
+        if let Some(archive_record) = decode_record(&record)? {
+            visit(record.offset, archive_record)?;
         }
     }
     Ok(())

@@ -12,7 +12,7 @@ use runyard_state::entity::{Archive, Run, Task};
 use runyard_types::{DeploymentName, ProjectName};
 
 use super::format::ArchiveError;
-use super::read::{part, segments_in};
+use super::read::{decode_record, segments_in};
 
 /// A revision of a deployment.
 pub(crate) type RevisionRef = (DeploymentName, u32);
@@ -29,19 +29,20 @@ pub(crate) fn revisions_created_by<'a>(
     run: &Run,
     tasks: impl Iterator<Item = &'a Arc<Task>>,
 ) -> Vec<RevisionRef> {
-    let deploys = |stage: &Stage| matches!(stage.kind, StageKind::Deploy(_));
+    let is_deploy = |stage: &Stage| matches!(stage.kind, StageKind::Deploy(_));
     // Fast path: few runs have a deploy stage, and some have thousands of tasks.
-    if !run.pipeline.stages.iter().any(deploys) {
+    if !run.pipeline.stages.iter().any(is_deploy) {
         return Vec::new();
     }
-    let made = tasks.filter_map(|task| {
+
+    let revisions = tasks.filter_map(|task| {
         let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
         match &stage.kind {
             StageKind::Deploy(deploy) => Some((deploy.name.clone(), task.revision?)),
             _ => None,
         }
     });
-    made.collect()
+    revisions.collect()
 }
 
 /// Returns the archive offsets of a revision's archived replicas and attempts.
@@ -50,10 +51,14 @@ pub(crate) fn places(
     project: &ProjectName,
     (name, number): &RevisionRef,
 ) -> Vec<u64> {
-    let gone = state.deployment(project, name).and_then(|own| own.revision(*number));
-    let gone = gone.into_iter().flat_map(|revision| &revision.archived).map(|(_, offset)| *offset);
-    let here = state.replicas(project, name, *number);
-    gone.chain(here.filter_map(|task| Some(task.earlier.as_ref()?.offset))).collect()
+    let deployment = state.deployment(project, name);
+    let revision = deployment.and_then(|deployment| deployment.revision(*number));
+    let archived_replicas = revision.into_iter().flat_map(|revision| &revision.archived);
+    let replica_offsets = archived_replicas.map(|(_, offset)| *offset);
+
+    let live_replicas = state.replicas(project, name, *number);
+    let attempt_offsets = live_replicas.filter_map(|task| Some(task.earlier.as_ref()?.offset));
+    replica_offsets.chain(attempt_offsets).collect()
 }
 
 /// Reads the replica at `offset`, with all of its archived attempts.
@@ -63,23 +68,24 @@ pub fn replica_at(
     archive: &Archive,
     offset: u64,
 ) -> Result<Task, ArchiveError> {
-    let mut found = one(store, project, archive, offset)?;
-    let mut last = offset;
-    while let Some(earlier) = found.earlier.take() {
-        if earlier.offset >= last {
+    let mut replica = read_replica_record(store, project, archive, offset)?;
+    let mut last_offset = offset;
+    while let Some(earlier) = replica.earlier.take() {
+        if earlier.offset >= last_offset {
             return Err(ArchiveError::Damaged(format!(
                 "the replica at offset {offset} has an invalid link to its earlier attempts"
             )));
         }
-        last = earlier.offset;
-        let before = one(store, project, archive, last)?;
-        found.attempts.splice(0..0, before.attempts);
-        found.earlier = before.earlier;
+
+        last_offset = earlier.offset;
+        let earlier_record = read_replica_record(store, project, archive, last_offset)?;
+        replica.attempts.splice(0..0, earlier_record.attempts);
+        replica.earlier = earlier_record.earlier;
     }
-    Ok(found)
+    Ok(replica)
 }
 
-fn one(
+fn read_replica_record(
     store: &BlobStore,
     project: &ProjectName,
     archive: &Archive,
@@ -87,10 +93,11 @@ fn one(
 ) -> Result<Task, ArchiveError> {
     let missing = || ArchiveError::Damaged(format!("no replica at offset {offset}"));
     let segments = segments_in(store, project, archive, offset..offset + 1)?;
-    let segment = segments.first().ok_or_else(missing)?;
-    let opened = Segment::open(store.get_blob(project, &segment.digest)?)?;
-    let record = opened.records_from(offset).next().ok_or_else(missing)??;
-    match part(&record)? {
+    let reference = segments.first().ok_or_else(missing)?;
+    let segment = Segment::open(store.get_blob(project, &reference.digest)?)?;
+    let record = segment.records_from(offset).next().ok_or_else(missing)??;
+
+    match decode_record(&record)? {
         Some(ArchiveRecord::Replica(task)) => Ok(Arc::unwrap_or_clone(task)),
         _ => Err(missing()),
     }

@@ -7,8 +7,8 @@ use runyard_state::entity::{Archive, DeletedRuns};
 use runyard_types::{Digest, ProjectName, RunName, encode};
 
 use super::format::{ArchiveError, ArchiveManifest};
-use super::read::{CLOCKS_MS, part};
-use super::write::{chapter, settle};
+use super::read::{CLOCK_SKEW_MAX_MS, decode_record};
+use super::write::{publish, read_manifest};
 
 /// Durably writes a copy of the archive without the deleted runs and their events, and returns the
 /// digest of its manifest. The remaining records keep their offsets. The copy has no effect until
@@ -18,46 +18,58 @@ pub fn rewrite(
     project: &ProjectName,
     archive: &Archive,
     deleted: &DeletedRuns,
-    is_gone: impl Fn(&RunName) -> bool,
+    is_deleted: impl Fn(&RunName) -> bool,
 ) -> Result<Option<Digest>, ArchiveError> {
-    let may_have =
-        |segment: &SegmentRef| segment.last_at_ms.saturating_add(CLOCKS_MS) >= deleted.since.0;
-    let (mut chapters, mut next) = (Vec::new(), archive.manifest);
-    while let Some(digest) = next {
-        let chapter = chapter(store, project, &digest)?;
-        next = chapter.before.filter(|_| chapter.segments.first().is_none_or(may_have));
-        chapters.push(chapter);
+    let may_have_deleted_runs = |segment: &SegmentRef| {
+        segment.last_at_ms.saturating_add(CLOCK_SKEW_MAX_MS) >= deleted.since.0
+    };
+
+    let mut manifests = Vec::new();
+    let mut next_digest = archive.manifest;
+    while let Some(digest) = next_digest {
+        let manifest = read_manifest(store, project, &digest)?;
+        let needs_older = manifest.segments.first().is_none_or(may_have_deleted_runs);
+        next_digest = if needs_older { manifest.before } else { None };
+        manifests.push(manifest);
     }
-    let mut before = chapters.last().and_then(|oldest| oldest.before);
-    for ArchiveManifest { mut segments, .. } in chapters.into_iter().rev() {
-        for segment in segments.iter_mut().filter(|segment| may_have(segment)) {
-            without(store, project, segment, &is_gone)?;
+
+    let mut newest_digest = manifests.last().and_then(|oldest| oldest.before);
+    for ArchiveManifest { mut segments, .. } in manifests.into_iter().rev() {
+        for segment in segments.iter_mut().filter(|segment| may_have_deleted_runs(segment)) {
+            remove_deleted_runs(store, project, segment, &is_deleted)?;
         }
-        before = Some(store.put_blob(project, encode(&ArchiveManifest { segments, before }))?);
+        newest_digest = Some(
+            store
+                .put_blob(project, encode(&ArchiveManifest { segments, before: newest_digest }))?,
+        );
     }
-    settle(store, project);
-    Ok(before)
+
+    publish(store, project);
+    Ok(newest_digest)
 }
 
 /// Replaces `segment` with a copy that omits deleted runs, if it contains any.
-fn without(
+fn remove_deleted_runs(
     store: &BlobStore,
     project: &ProjectName,
     segment: &mut SegmentRef,
-    is_gone: impl Fn(&RunName) -> bool,
+    is_deleted: impl Fn(&RunName) -> bool,
 ) -> Result<(), ArchiveError> {
-    let known = Segment::open(store.get_blob(project, &segment.digest)?)?;
-    let (mut writer, mut has_gone) = (SegmentWriter::new(segment.from)?, false);
-    for record in known.records_from(segment.from) {
+    let old_segment = Segment::open(store.get_blob(project, &segment.digest)?)?;
+    let mut writer = SegmentWriter::new(segment.from)?;
+    let mut is_changed = false;
+
+    for record in old_segment.records_from(segment.from) {
         let mut record = record?;
-        if part(&record)?.is_some_and(|part| part.run().is_some_and(&is_gone)) {
+        if decode_record(&record)?.is_some_and(|record| record.run().is_some_and(&is_deleted)) {
             record.cut_bytes += record.data.len() as u64;
             record.data = Bytes::new();
-            has_gone = true;
+            is_changed = true;
         }
         writer.push(&record)?;
     }
-    if has_gone {
+
+    if is_changed {
         segment.lines = writer.lines();
         segment.digest = store.put_blob(project, writer.finish()?)?;
     }

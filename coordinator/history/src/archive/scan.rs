@@ -23,12 +23,12 @@ pub enum ArchivedWork {
 pub struct ArchiveScanner<'a> {
     store: &'a BlobStore,
     project: &'a ProjectName,
-    seen: HashSet<Digest>,
+    seen_segments: HashSet<Digest>,
 }
 
 impl<'a> ArchiveScanner<'a> {
     pub fn new(store: &'a BlobStore, project: &'a ProjectName) -> Self {
-        Self { store, project, seen: HashSet::new() }
+        Self { store, project, seen_segments: HashSet::new() }
     }
 
     /// Visits the work in the segments of `archive` that no earlier call has read. Deleted runs are
@@ -42,32 +42,36 @@ impl<'a> ArchiveScanner<'a> {
         visit: &mut dyn FnMut(ArchivedWork),
     ) -> Result<(), ArchiveError> {
         let segments = segments_in(self.store, self.project, archive, 0..u64::MAX)?;
-        let end = segments.iter().try_fold(0, |at, next| (next.from == at).then_some(next.to));
-        let mut damage = (end != Some(archive.end)).then(|| {
+        let covered_to = segments
+            .iter()
+            .try_fold(0, |offset, segment| (segment.from == offset).then_some(segment.to));
+        let mut damage = (covered_to != Some(archive.end)).then(|| {
             ArchiveError::Damaged(format!("its segments do not cover offsets 0 to {}", archive.end))
         });
-        let mut open: Option<ArchivedWork> = None;
+
+        let mut current_work: Option<ArchivedWork> = None;
         // A run that begins in a segment that was read before was visited whole then: deleting a run
         // changes all of its segments.
         let mut has_skipped = false;
         for segment in segments {
-            if !self.seen.insert(segment.digest) {
+            if !self.seen_segments.insert(segment.digest) {
                 has_skipped = true;
-                open.take().into_iter().for_each(&mut *visit);
+                current_work.take().into_iter().for_each(&mut *visit);
                 continue;
             }
-            let read = for_each_record_in_segment(
+
+            let result = for_each_record_in_segment(
                 self.store,
                 self.project,
                 &segment,
                 segment.from,
                 |offset, record| {
-                    let next = match record {
+                    let next_work = match record {
                         ArchiveRecord::Run(run) => Some(ArchivedWork::Run(run, Vec::new())),
                         ArchiveRecord::Replica(task) => Some(ArchivedWork::Replica(task)),
                         ArchiveRecord::Event(_) => None,
                         ArchiveRecord::Task(task) => {
-                            match &mut open {
+                            match &mut current_work {
                                 Some(ArchivedWork::Run(run, tasks))
                                     if task.key.run() == Some(&run.name) =>
                                 {
@@ -75,19 +79,22 @@ impl<'a> ArchiveScanner<'a> {
                                 }
                                 _ if has_skipped => {}
                                 _ => {
-                                    let what =
+                                    let message =
                                         format!("the task at offset {offset} follows no run");
-                                    return Err(ArchiveError::Damaged(what));
+                                    return Err(ArchiveError::Damaged(message));
                                 }
                             }
                             return Ok(());
                         }
                     };
-                    std::mem::replace(&mut open, next).into_iter().for_each(&mut *visit);
+                    std::mem::replace(&mut current_work, next_work)
+                        .into_iter()
+                        .for_each(&mut *visit);
                     Ok(())
                 },
             );
-            match read {
+
+            match result {
                 Ok(()) => {}
                 Err(error) if error.is_damage() => {
                     damage.get_or_insert(error);
@@ -96,7 +103,8 @@ impl<'a> ArchiveScanner<'a> {
                 Err(error) => return Err(error),
             }
         }
-        open.into_iter().for_each(visit);
+
+        current_work.into_iter().for_each(visit);
         damage.map_or(Ok(()), Err)
     }
 }

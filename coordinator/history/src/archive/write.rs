@@ -14,34 +14,38 @@ const SEGMENTS_MAX: usize = 256;
 /// larger run continues in the next segment.
 const SEGMENT_BYTES: usize = 8 << 20;
 
-/// Durably appends `parts` to the archive. The write has no effect until the state references the
+/// Durably appends `records` to the archive. The write has no effect until the state references the
 /// new manifest. The first record must not be a task.
 pub fn append(
     store: &BlobStore,
     project: &ProjectName,
     archive: &Archive,
-    parts: impl IntoIterator<Item = ArchiveRecord>,
+    records: impl IntoIterator<Item = ArchiveRecord>,
     at_ms: u64,
 ) -> Result<ArchiveWriteResult, ArchiveError> {
-    let chapter = match archive.manifest {
-        Some(newest) => chapter(store, project, &newest)?,
+    let manifest = match archive.manifest {
+        Some(newest) => read_manifest(store, project, &newest)?,
         None => ArchiveManifest::default(),
     };
-    let mut log = ArchiveWriter { store, project, at_ms, chapter, stored: archive.manifest };
+    let mut log =
+        ArchiveWriter { store, project, at_ms, manifest, stored_digest: archive.manifest };
+
     let mut writer = SegmentWriter::new(archive.end)?;
-    let (mut from, mut bytes) = (archive.end, 0);
-    let mut replicas = Vec::new();
-    for part in parts {
-        let data = encode(&part);
-        if bytes > 0 && bytes + data.len() > SEGMENT_BYTES {
+    let mut segment_start = archive.end;
+    let mut segment_bytes = 0;
+    let mut replica_offsets = Vec::new();
+    for record in records {
+        let data = encode(&record);
+        if segment_bytes > 0 && segment_bytes + data.len() > SEGMENT_BYTES {
             let next = SegmentWriter::new(writer.end())?;
-            log.seal(from, std::mem::replace(&mut writer, next))?;
-            (from, bytes) = (writer.end(), 0);
+            log.seal(segment_start, std::mem::replace(&mut writer, next))?;
+            (segment_start, segment_bytes) = (writer.end(), 0);
         }
-        bytes += data.len();
+
+        segment_bytes += data.len();
         let offset = writer.end();
-        if matches!(part, ArchiveRecord::Replica(_)) {
-            replicas.push(offset);
+        if matches!(record, ArchiveRecord::Replica(_)) {
+            replica_offsets.push(offset);
         }
         writer.push(&SegmentRecord {
             offset,
@@ -51,16 +55,17 @@ pub fn append(
             cut_bytes: 0,
         })?;
     }
+
     let end = writer.end();
-    log.seal(from, writer)?;
-    let manifest = store.put_blob(project, encode(&log.chapter))?;
-    settle(store, project);
-    Ok(ArchiveWriteResult { manifest, end, replicas })
+    log.seal(segment_start, writer)?;
+    let manifest = store.put_blob(project, encode(&log.manifest))?;
+    publish(store, project);
+    Ok(ArchiveWriteResult { manifest, end, replicas: replica_offsets })
 }
 
 /// Makes the archive's current contents visible to the other coordinators, which also list archived
 /// runs and serve them when there is no leader.
-pub(super) fn settle(store: &BlobStore, project: &ProjectName) {
+pub(super) fn publish(store: &BlobStore, project: &ProjectName) {
     if store.is_shared()
         && let Err(error) = store.settle(project)
     {
@@ -73,29 +78,31 @@ struct ArchiveWriter<'a> {
     store: &'a BlobStore,
     project: &'a ProjectName,
     at_ms: u64,
-    chapter: ArchiveManifest,
-    /// The blob that holds `chapter`, if it is unchanged since it was stored.
-    stored: Option<Digest>,
+    manifest: ArchiveManifest,
+    /// The blob that holds `manifest`, if it is unchanged since it was stored.
+    stored_digest: Option<Digest>,
 }
 
 impl ArchiveWriter<'_> {
     fn seal(&mut self, from: u64, writer: SegmentWriter) -> Result<(), ArchiveError> {
         let (to, lines) = (writer.end(), writer.lines());
         let digest = self.store.put_blob(self.project, writer.finish()?)?;
-        if self.chapter.segments.len() >= SEGMENTS_MAX {
-            let full = match self.stored {
-                Some(stored) => stored,
-                None => self.store.put_blob(self.project, encode(&self.chapter))?,
+
+        if self.manifest.segments.len() >= SEGMENTS_MAX {
+            let full_manifest = match self.stored_digest {
+                Some(stored_digest) => stored_digest,
+                None => self.store.put_blob(self.project, encode(&self.manifest))?,
             };
-            self.chapter = ArchiveManifest { segments: Vec::new(), before: Some(full) };
+            self.manifest = ArchiveManifest { segments: Vec::new(), before: Some(full_manifest) };
         }
-        self.chapter.segments.push(SegmentRef { from, to, digest, lines, last_at_ms: self.at_ms });
-        self.stored = None;
+
+        self.manifest.segments.push(SegmentRef { from, to, digest, lines, last_at_ms: self.at_ms });
+        self.stored_digest = None;
         Ok(())
     }
 }
 
-pub(super) fn chapter(
+pub(super) fn read_manifest(
     store: &BlobStore,
     project: &ProjectName,
     digest: &Digest,

@@ -48,21 +48,25 @@ impl SummaryCache {
         store: &BlobStore,
         stream: &MetricStream,
     ) -> Result<StreamSummary, CurveError> {
-        let (worker, is_cut) = (&stream.worker, stream.cut.is_some());
+        let worker = &stream.worker;
+        let is_cut = stream.cut.is_some();
         let key = format!("{FORMAT} {} {worker} {is_cut}", worker.attempt.task.project);
         let key = Digest::of(key.as_bytes());
         let path = self.dir.join(hex::encode(key.as_bytes()));
         let lock = &self.locks[usize::from(key.as_bytes()[0])];
         let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
 
-        let stored = fs_err::read(&path).ok().and_then(|bytes| StreamSummary::from_bytes(&bytes));
-        let mut summary = stored.unwrap_or_default();
-        let written = match summary.update(store, stream)? {
-            true => self.write(path, &summary.to_bytes()),
-            false => fs_err::File::open(path)
-                .and_then(|file| file.file().set_modified(SystemTime::now())),
+        let cached_summary =
+            fs_err::read(&path).ok().and_then(|bytes| StreamSummary::from_bytes(&bytes));
+        let mut summary = cached_summary.unwrap_or_default();
+        let is_changed = summary.update(store, stream)?;
+
+        let cache_result = if is_changed {
+            self.write(path, &summary.to_bytes())
+        } else {
+            fs_err::File::open(path).and_then(|file| file.file().set_modified(SystemTime::now()))
         };
-        if let Err(error) = written {
+        if let Err(error) = cache_result {
             tracing::debug!(%worker, %error, "failed to cache metric summary");
         }
         Ok(summary)
@@ -72,9 +76,10 @@ impl SummaryCache {
     fn write(&self, path: PathBuf, bytes: &[u8]) -> io::Result<()> {
         fs_err::create_dir_all(&self.dir)?;
         fs_err::write(&path, bytes).inspect_err(|_| drop(fs_err::remove_file(&path)))?;
+
         let size = (bytes.len() as u64).max(FILE_BYTES_MIN);
-        let unchecked = self.unchecked_bytes.fetch_add(size, Ordering::Relaxed) + size;
-        if unchecked > self.bytes_max / CHECKS_PER_FILL {
+        let unchecked_bytes = self.unchecked_bytes.fetch_add(size, Ordering::Relaxed) + size;
+        if unchecked_bytes > self.bytes_max / CHECKS_PER_FILL {
             self.unchecked_bytes.store(0, Ordering::Relaxed);
             self.evict()?;
         }
@@ -89,10 +94,11 @@ impl SummaryCache {
         let mut files: Vec<_> =
             fs_err::read_dir(&self.dir)?.flatten().filter_map(describe).collect();
         files.sort_unstable();
-        let mut total = 0;
+
+        let mut total_bytes = 0;
         for (_, size, path) in files.into_iter().rev() {
-            total += size;
-            if total > self.bytes_max {
+            total_bytes += size;
+            if total_bytes > self.bytes_max {
                 // Another thread may be evicting, too.
                 let _ = fs_err::remove_file(path);
             }

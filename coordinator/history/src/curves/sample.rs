@@ -37,6 +37,7 @@ impl CurveSample {
         if let Some(step) = step {
             self.lowest_step = Some(self.lowest_step.map_or(step, |lowest| lowest.min(step)));
         }
+
         let step = step.unwrap_or(self.count as i64);
         self.points.push(CurvePoint { index: self.count, step, at_ms, value });
         self.count += 1;
@@ -49,6 +50,7 @@ impl CurveSample {
         if self.points.len() <= capacity {
             return;
         }
+
         loop {
             self.points = extremes(&self.points, |point| point.index >> self.shift);
             if self.points.len() <= capacity / 2 + 2 {
@@ -95,23 +97,27 @@ impl CurveSample {
 
     /// Returns whether [`Self::select`] would give much more with all points at hand.
     pub fn is_too_coarse(&self, steps: &RangeInclusive<i64>, limit: usize) -> bool {
-        let kept = self.points.iter().filter(|point| steps.contains(&point.step)).count();
-        self.count > self.points.len() as u64 && (self.count <= limit as u64 || kept < limit / 2)
+        let points_in_range =
+            self.points.iter().filter(|point| steps.contains(&point.step)).count();
+        self.count > self.points.len() as u64
+            && (self.count <= limit as u64 || points_in_range < limit / 2)
     }
 
     /// Returns at most `limit` of the points within `steps`, but always the first and the last.
     pub fn select(&self, steps: &RangeInclusive<i64>, limit: usize) -> Vec<CurvePoint> {
-        let within = self.points.iter().filter(|point| steps.contains(&point.step));
-        let points: Vec<CurvePoint> = within.copied().collect();
+        let points_in_range = self.points.iter().filter(|point| steps.contains(&point.step));
+        let points: Vec<CurvePoint> = points_in_range.copied().collect();
         let [first, .., last] = points[..] else { return points };
         if points.len() <= limit {
             return points;
         }
+
         let per_interval = if points.iter().all(|point| point.value.is_finite()) { 2 } else { 3 };
         let intervals = (limit.saturating_sub(2) / per_interval) as u64;
         if intervals == 0 {
             return vec![first, last];
         }
+
         let span = last.index - first.index + 1;
         extremes(&points, |point| (point.index - first.index).saturating_mul(intervals) / span)
     }
@@ -120,26 +126,28 @@ impl CurveSample {
 /// Keeps the first and the last point, and of each interval the lowest, the highest and the first
 /// that is NaN or infinite.
 fn extremes(points: &[CurvePoint], interval_of: impl Fn(&CurvePoint) -> u64) -> Vec<CurvePoint> {
-    let mut kept: Vec<CurvePoint> = points.first().copied().into_iter().collect();
+    let mut sample: Vec<CurvePoint> = points.first().copied().into_iter().collect();
     for interval in points.chunk_by(|a, b| interval_of(a) == interval_of(b)) {
         let (lowest, highest) = finite_extremes(interval).unzip();
-        let mut chosen = [lowest, highest, interval.iter().position(|it| !it.value.is_finite())];
-        chosen.sort_unstable();
-        kept.extend(chosen.into_iter().flatten().map(|at| interval[at]));
+        let mut positions =
+            [lowest, highest, interval.iter().position(|point| !point.value.is_finite())];
+        positions.sort_unstable();
+        sample.extend(positions.into_iter().flatten().map(|position| interval[position]));
     }
-    kept.extend(points.last());
-    kept.dedup_by_key(|point| point.index);
-    kept
+
+    sample.extend(points.last());
+    sample.dedup_by_key(|point| point.index);
+    sample
 }
 
 /// Returns the positions of the lowest and the highest finite value.
 fn finite_extremes(points: &[CurvePoint]) -> Option<(usize, usize)> {
     let mut finite = points.iter().enumerate().filter(|(_, point)| point.value.is_finite());
     let (first, _) = finite.next()?;
-    Some(finite.fold((first, first), |(lowest, highest), (at, point)| {
+    Some(finite.fold((first, first), |(lowest, highest), (position, point)| {
         (
-            if point.value < points[lowest].value { at } else { lowest },
-            if point.value > points[highest].value { at } else { highest },
+            if point.value < points[lowest].value { position } else { lowest },
+            if point.value > points[highest].value { position } else { highest },
         )
     }))
 }

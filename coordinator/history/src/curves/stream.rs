@@ -34,7 +34,7 @@ impl ResumeCut {
         match step {
             // The GPU did the work that was lost, too.
             _ if is_gpu(name) => true,
-            Some(step) => self.steps.get(name).is_none_or(|from| step < *from),
+            Some(step) => self.steps.get(name).is_none_or(|resume_step| step < *resume_step),
             None => at_ms <= self.until_ms,
         }
     }
@@ -55,39 +55,43 @@ pub(super) struct MetricStream {
 }
 
 impl MetricStream {
-    /// Passes the name, step, time and value of each point in `segments` to `take`, starting at
+    /// Passes the name, step, time and value of each point in `segments` to `visit_point`, starting at
     /// offset `from`, where a line begins. Returns the offset after the last whole line.
     pub(super) fn scan(
         &self,
         store: &BlobStore,
         segments: &[SegmentRef],
         from: u64,
-        mut take: impl FnMut(&str, Option<i64>, u64, f64),
+        mut visit_point: impl FnMut(&str, Option<i64>, u64, f64),
     ) -> Result<u64, CurveError> {
         // The agent has already reported any invalid line.
-        let mut take_line = |line: Line, read_ms: u64| {
+        let mut visit_line = |line: Line, read_ms: u64| {
             let at_ms = line.at_ms.unwrap_or(read_ms);
             for (name, value) in &line.values {
                 if self.cut.as_ref().is_none_or(|cut| cut.keeps(name, line.step, at_ms)) {
-                    take(name, line.step, at_ms, *value);
+                    visit_point(name, line.step, at_ms, *value);
                 }
             }
         };
+
         // A line may be split anywhere, including across segments.
-        let (mut lines, mut read_ms, mut end) = (Lines::default(), 0, from);
+        let mut lines = Lines::default();
+        let mut read_ms = 0;
+        let mut end = from;
         for reference in segments.iter().filter(|reference| reference.to > from) {
             let bytes = store.get_blob(&self.worker.attempt.task.project, &reference.digest)?;
             for record in Segment::open(bytes)?.records_from(from) {
                 let record = record?;
                 read_ms = record.at_ms;
-                lines.push(&record.data, |line| take_line(line, read_ms));
+                lines.push(&record.data, |line| visit_line(line, read_ms));
                 if let Some(newline) = record.data.iter().rposition(|byte| *byte == b'\n') {
                     end = record.offset + newline as u64 + 1;
                 }
             }
         }
+
         if self.is_complete {
-            lines.finish(|line| take_line(line, read_ms));
+            lines.finish(|line| visit_line(line, read_ms));
         }
         Ok(end)
     }

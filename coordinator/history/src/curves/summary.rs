@@ -46,10 +46,11 @@ impl StreamSummary {
         stream: &MetricStream,
     ) -> Result<bool, CurveError> {
         let cut = stream.cut.as_ref().map(|cut| Digest::of(&encode(cut)));
-        let read = Some((stream.manifest, stream.is_complete));
-        if (self.cut, self.read) == (cut, read) {
+        let stream_version = Some((stream.manifest, stream.is_complete));
+        if (self.cut, self.read) == (cut, stream_version) {
             return Ok(false);
         }
+
         let project = &stream.worker.attempt.task.project;
         let segments = segments_from(store, project, Some(stream.manifest), 0)?;
         // A restored backup may continue a stream differently, and a follower may know less of it.
@@ -59,10 +60,12 @@ impl StreamSummary {
         if !is_prefix {
             *self = Self { cut, ..Self::default() };
         }
+
         let from = self.offset;
-        let take = |name: &str, step, at_ms, value| self.push(name, step, at_ms, value);
-        self.offset = stream.scan(store, &segments, from, take)?;
-        (self.read, self.last_segment) = (read, segments.last().cloned());
+        let add_point = |name: &str, step, at_ms, value| self.push(name, step, at_ms, value);
+        self.offset = stream.scan(store, &segments, from, add_point)?;
+        self.read = stream_version;
+        self.last_segment = segments.last().cloned();
         Ok(true)
     }
 
@@ -71,11 +74,17 @@ impl StreamSummary {
         if let Some(series) = self.series.get_mut(name) {
             return series.push(step, at_ms, value, capacity);
         }
-        match is_gpu(name) {
-            true if self.gpu_names < GPU_NAMES_MAX => self.gpu_names += 1,
-            false if self.series.len() - self.gpu_names < METRIC_NAMES_MAX => {}
-            _ => return,
+
+        let is_full = if is_gpu(name) {
+            self.gpu_names >= GPU_NAMES_MAX
+        } else {
+            self.series.len() - self.gpu_names >= METRIC_NAMES_MAX
+        };
+        if is_full {
+            return;
         }
+
+        self.gpu_names += usize::from(is_gpu(name));
         self.series.entry(name.to_owned()).or_default().push(step, at_ms, value, capacity);
         let capacity = self.capacity();
         self.series.values_mut().for_each(|series| series.shrink_to(capacity));
@@ -87,9 +96,11 @@ impl StreamSummary {
 
     /// Encodes the summary as: header length, header, each series' length and points, checksum.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
-        let (header, mut bytes) = (encode(self), Vec::new());
+        let header = encode(self);
+        let mut bytes = Vec::new();
         bytes.put_u32_le(header.len() as u32);
         bytes.put_slice(&header);
+
         for series in self.series.values() {
             bytes.put_u32_le(series.points.len() as u32);
             for point in &series.points {
@@ -99,6 +110,7 @@ impl StreamSummary {
                 bytes.put_f64_le(point.value);
             }
         }
+
         let checksum = crc32c::crc32c(&bytes);
         bytes.put_u32_le(checksum);
         bytes
@@ -110,6 +122,7 @@ impl StreamSummary {
         if crc32c::crc32c(rest) != u32::from_le_bytes(*checksum) {
             return None;
         }
+
         let mut summary: Self = decode("a metric summary", take_items(&mut rest, 1)?).ok()?;
         for series in summary.series.values_mut() {
             let points = take_items(&mut rest, POINT_BYTES)?.chunks(POINT_BYTES);

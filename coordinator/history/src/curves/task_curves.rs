@@ -68,8 +68,10 @@ impl CurveReader<'_> {
         selection: AttemptSelection,
     ) -> Result<TaskCurves, CurveError> {
         let mut curves = TaskCurves::default();
+
         // Read the newest attempt first, because its steps say where the one before it ends.
-        let (mut parts, mut cut) = (Vec::new(), None::<ResumeCut>);
+        let mut series_by_stream = Vec::new();
+        let mut cut = None::<ResumeCut>;
         for attempt in attempts_newest_first(task, selection) {
             let mut streams = streams(task, attempt, selection, cut.as_ref());
             if let Some(reason) = state.log_expiry(&task.key, attempt)
@@ -78,25 +80,29 @@ impl CurveReader<'_> {
                 curves.expiry = Some(reason);
                 streams.clear();
             }
-            let mut steps = cut.map(|cut| cut.steps).unwrap_or_default();
-            let mut reported = BTreeSet::new();
+
+            let mut resume_steps = cut.map(|cut| cut.steps).unwrap_or_default();
+            let mut reported_names = BTreeSet::new();
             for stream in streams {
                 let mut series = self.cache.summary(self.store, &stream)?.series;
                 // As for the task's last values, the lowest rank that reports a metric counts.
-                series.retain(|name, _| is_gpu(name) || reported.insert(name.clone()));
+                series.retain(|name, _| is_gpu(name) || reported_names.insert(name.clone()));
                 for (name, sample) in series.iter().filter(|(name, _)| !is_gpu(name)) {
                     if let Some(lowest) = sample.lowest_step() {
-                        let step = steps.entry(name.clone()).or_insert(lowest);
+                        let step = resume_steps.entry(name.clone()).or_insert(lowest);
                         *step = lowest.min(*step);
                     }
                 }
-                parts.push((stream, series));
+                series_by_stream.push((stream, series));
             }
-            let from = attempt.progress.as_ref().and_then(|progress| progress.from.as_ref());
-            let until_ms = from.map_or(0, |from| from.saved_at.0.saturating_add(READ_DELAY_MS));
-            cut = Some(ResumeCut { steps, until_ms });
+
+            let checkpoint = attempt.progress.as_ref().and_then(|progress| progress.from.as_ref());
+            let until_ms = checkpoint
+                .map_or(0, |checkpoint| checkpoint.saved_at.0.saturating_add(READ_DELAY_MS));
+            cut = Some(ResumeCut { steps: resume_steps, until_ms });
         }
-        for (stream, series) in parts.into_iter().rev() {
+
+        for (stream, series) in series_by_stream.into_iter().rev() {
             curves.append(stream, series);
         }
         Ok(curves)
@@ -113,22 +119,26 @@ impl CurveReader<'_> {
     ) -> Result<BTreeMap<String, CurveSample>, CurveError> {
         let mut samples: BTreeMap<String, CurveSample> =
             names.iter().map(|name| ((*name).to_owned(), CurveSample::default())).collect();
+
         for (index, stream) in curves.streams.iter().enumerate() {
             // By name: the sample, and the step that its next point gets if it has none.
-            let mut open: BTreeMap<&str, (&mut CurveSample, i64)> = BTreeMap::new();
+            let mut stream_samples: BTreeMap<&str, (&mut CurveSample, i64)> = BTreeMap::new();
             for (name, sample) in &mut samples {
                 let sources = curves.metrics.get(name).map_or(&[][..], |curve| &curve.sources);
-                if let Some((_, offset)) = sources.iter().find(|(own, _)| *own == index) {
-                    open.insert(name, (sample, *offset));
+                if let Some((_, offset)) =
+                    sources.iter().find(|(stream_index, _)| *stream_index == index)
+                {
+                    stream_samples.insert(name, (sample, *offset));
                 }
             }
-            if open.is_empty() {
+            if stream_samples.is_empty() {
                 continue;
             }
+
             let project = &stream.worker.attempt.task.project;
             let segments = segments_from(self.store, project, Some(stream.manifest), 0)?;
             stream.scan(self.store, &segments, 0, |name, step, at_ms, value| {
-                let Some((sample, next_step)) = open.get_mut(name) else { return };
+                let Some((sample, next_step)) = stream_samples.get_mut(name) else { return };
                 let step = step.unwrap_or(*next_step);
                 *next_step = next_step.saturating_add(1);
                 if steps.contains(&step) {
@@ -155,6 +165,7 @@ impl TaskCurves {
                 (None, _) => self.metrics.entry(name),
             }
             .or_default();
+
             let previous = curve.sample.last();
             let offset = match (sample.lowest_step(), previous) {
                 (None, Some(previous)) => previous.step.saturating_add(1),
@@ -174,16 +185,18 @@ fn attempts_newest_first(
     task: &Task,
     selection: AttemptSelection,
 ) -> impl Iterator<Item = &Attempt> {
-    let (newest, follows) = match selection {
+    let (newest, includes_earlier) = match selection {
         AttemptSelection::Latest => (task.attempts.last(), true),
         AttemptSelection::EndingWith(number) => (task.attempt(number), true),
         AttemptSelection::Only(number) | AttemptSelection::Worker(number, _) => {
             (task.attempt(number), false)
         }
     };
+
     std::iter::successors(newest, move |attempt| {
-        let from = attempt.progress.as_ref()?.from.as_ref()?;
-        task.attempt(from.attempt).filter(|earlier| follows && earlier.number < attempt.number)
+        let checkpoint = attempt.progress.as_ref()?.from.as_ref()?;
+        task.attempt(checkpoint.attempt)
+            .filter(|earlier| includes_earlier && earlier.number < attempt.number)
     })
 }
 
@@ -197,7 +210,7 @@ fn streams(
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     let workers = attempt.workers.iter().zip(0..);
     workers
-        .filter(|(_, rank)| !matches!(selection, AttemptSelection::Worker(_, own) if own != *rank))
+        .filter(|(_, rank)| !matches!(selection, AttemptSelection::Worker(_, selected_rank) if selected_rank != *rank))
         .filter_map(|(worker, rank)| {
             Some(MetricStream {
                 worker: WorkerKey { attempt: key.clone(), rank },

@@ -28,10 +28,10 @@ pub(super) struct ArchiveGaps {
     segments: Vec<(ProjectName, SegmentRef)>,
     /// How far each archive with damaged segments has been read. The persisted progress stays
     /// before the first damaged segment, so that the next start retries it.
-    reached: BTreeMap<ProjectName, u64>,
+    read_offsets: BTreeMap<ProjectName, u64>,
     /// Projects whose archive manifest is damaged.
-    unlisted: BTreeSet<ProjectName>,
-    tried: Option<Instant>,
+    damaged_manifests: BTreeSet<ProjectName>,
+    last_attempt: Option<Instant>,
 }
 
 /// Imports the archive records that the read model does not have yet, which is all of them during a
@@ -48,43 +48,57 @@ impl ArchiveImporter<'_> {
     /// Imports new records from every archive. If an archive or a part of one is unreadable,
     /// continues with the rest and returns the first error.
     pub(super) fn take(mut self) -> Result<(), ReadModelError> {
-        let mut first = None;
-        if self.gaps.tried.is_some_and(|tried| tried.elapsed() >= RETRY_INTERVAL) {
-            self.gaps.unlisted.clear();
-            self.fill(&mut first)?;
+        let mut first_error = None;
+        if self
+            .gaps
+            .last_attempt
+            .is_some_and(|last_attempt| last_attempt.elapsed() >= RETRY_INTERVAL)
+        {
+            self.gaps.damaged_manifests.clear();
+            self.retry_damaged_segments(&mut first_error)?;
         }
+
         for (project, archive) in self.state.archives.iter() {
-            let reached = self.gaps.reached.get(project);
-            let from = reached.or_else(|| self.meta.archived.get(project)).copied().unwrap_or(0);
-            if from < archive.end && !self.gaps.unlisted.contains(project) {
-                note(&mut first, self.archive(project, archive, from))?;
+            let read_offset = self.gaps.read_offsets.get(project);
+            let from =
+                read_offset.or_else(|| self.meta.archived.get(project)).copied().unwrap_or(0);
+            if from < archive.end && !self.gaps.damaged_manifests.contains(project) {
+                record_archive_error(
+                    &mut first_error,
+                    self.import_archive(project, archive, from),
+                )?;
             }
         }
-        first.map_or(Ok(()), |error| Err(error.into()))
+        first_error.map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Retries the damaged segments.
-    fn fill(&mut self, first: &mut Option<ArchiveError>) -> Result<(), ReadModelError> {
-        self.gaps.tried = None;
+    fn retry_damaged_segments(
+        &mut self,
+        first_error: &mut Option<ArchiveError>,
+    ) -> Result<(), ReadModelError> {
+        self.gaps.last_attempt = None;
         for (project, segment) in std::mem::take(&mut self.gaps.segments) {
-            if note(first, self.segment(&project, &segment, segment.from, None))? {
+            let result = self.import_segment(&project, &segment, segment.from, None);
+            if record_archive_error(first_error, result)? {
                 self.gaps.add(&project, segment);
             }
         }
-        let open: BTreeSet<&ProjectName> =
+
+        let projects_with_gaps: BTreeSet<&ProjectName> =
             self.gaps.segments.iter().map(|(project, _)| project).collect();
         let meta = &mut *self.meta;
-        self.gaps.reached.retain(|project, reached| {
-            let stays = open.contains(project);
-            if !stays {
-                meta.archived.insert(project.clone(), *reached);
+        self.gaps.read_offsets.retain(|project, read_offset| {
+            let has_gap = projects_with_gaps.contains(project);
+            if !has_gap {
+                meta.archived.insert(project.clone(), *read_offset);
             }
-            stays
+            has_gap
         });
         Ok(())
     }
 
-    fn archive(
+    fn import_archive(
         &mut self,
         project: &ProjectName,
         archive: &Archive,
@@ -92,65 +106,71 @@ impl ArchiveImporter<'_> {
     ) -> Result<(), ReadModelError> {
         let segments = segments_in(self.store, project, archive, from..u64::MAX);
         if segments.as_ref().is_err_and(ArchiveError::is_damage) {
-            self.gaps.unlisted.insert(project.clone());
-            self.gaps.tried = Some(Instant::now());
+            self.gaps.damaged_manifests.insert(project.clone());
+            self.gaps.last_attempt = Some(Instant::now());
         }
-        let mut first = None;
+
+        let mut first_error = None;
         for segment in segments? {
-            let to = (!self.gaps.reached.contains_key(project)).then_some(segment.to);
-            let done = self.segment(project, &segment, from, to);
-            match done {
+            let progress_to_persist =
+                (!self.gaps.read_offsets.contains_key(project)).then_some(segment.to);
+            let result = self.import_segment(project, &segment, from, progress_to_persist);
+            match result {
                 // Later segments can be read without this one.
                 Err(ReadModelError::Archive(error)) if error.is_damage() => {
-                    first.get_or_insert(error);
+                    first_error.get_or_insert(error);
                     self.gaps.add(project, segment);
                 }
-                done => {
-                    done?;
-                    if let Some(reached) = self.gaps.reached.get_mut(project) {
-                        *reached = segment.to;
+                result => {
+                    result?;
+                    if let Some(read_offset) = self.gaps.read_offsets.get_mut(project) {
+                        *read_offset = segment.to;
                     }
                 }
             }
         }
-        first.map_or(Ok(()), |error| Err(error.into()))
+        first_error.map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Imports a segment's records starting at offset `from`. Idempotent.
-    fn segment(
+    fn import_segment(
         &mut self,
         project: &ProjectName,
         segment: &SegmentRef,
         from: u64,
-        to: Option<u64>,
+        progress_to_persist: Option<u64>,
     ) -> Result<(), ReadModelError> {
         let Self { db, meta, state, store, .. } = self;
         let mut batch = ReadModelBatch::new(db, meta.clone());
-        let mut parts = 0;
+        let mut batch_records = 0;
         // A run's row is added once its tasks, which follow it, have been read.
-        let mut open: Option<(u64, Arc<Run>, Vec<Arc<Task>>)> = None;
-        for_each_record_in_segment(store, project, segment, from, |offset, part| {
-            if parts == BATCH {
-                let full = std::mem::replace(
+        let mut current_run: Option<(u64, Arc<Run>, Vec<Arc<Task>>)> = None;
+
+        for_each_record_in_segment(store, project, segment, from, |offset, record| {
+            if batch_records == BATCH {
+                let full_batch = std::mem::replace(
                     &mut batch,
                     ReadModelBatch::new(db, ReadModelMeta::default()),
                 );
-                **meta = full.write()?;
-                (batch.meta, parts) = (meta.clone(), 0);
+                **meta = full_batch.write()?;
+                batch.meta = meta.clone();
+                batch_records = 0;
             }
-            parts += 1;
-            if !matches!(part, ArchiveRecord::Task(_))
-                && let Some((offset, run, tasks)) = open.take()
+            batch_records += 1;
+
+            if !matches!(record, ArchiveRecord::Task(_))
+                && let Some((offset, run, tasks)) = current_run.take()
             {
                 add_run(&mut batch, offset, &run, &tasks)?;
             }
-            match part {
+
+            match record {
                 // A deleted run stays in the archive until the archive is rewritten.
                 ArchiveRecord::Run(run) if state.is_archived(project, &run.name) => {
-                    open = Some((offset, run, Vec::new()));
+                    current_run = Some((offset, run, Vec::new()));
                 }
                 ArchiveRecord::Task(task) => {
-                    if let Some((_, _, tasks)) = &mut open {
+                    if let Some((_, _, tasks)) = &mut current_run {
                         tasks.push(task);
                     }
                 }
@@ -159,19 +179,23 @@ impl ArchiveImporter<'_> {
             }
             Ok::<_, ReadModelError>(())
         })?;
-        if let Some((offset, run, mut tasks)) = open {
+
+        if let Some((offset, run, mut tasks)) = current_run {
             // A large run continues in the next segment, whose import reports any damage.
-            if let Some(archive) = state.archives.get(project).filter(|it| it.end > segment.to) {
+            if let Some(archive) =
+                state.archives.get(project).filter(|archive| archive.end > segment.to)
+            {
                 match run_at(store, project, archive, offset) {
-                    Ok((_, all)) => tasks = all,
+                    Ok((_, all_tasks)) => tasks = all_tasks,
                     Err(error) if error.is_damage() => {}
                     Err(error) => return Err(error.into()),
                 }
             }
             add_run(&mut batch, offset, &run, &tasks)?;
         }
-        if let Some(to) = to {
-            batch.meta.archived.insert(project.clone(), to);
+
+        if let Some(offset) = progress_to_persist {
+            batch.meta.archived.insert(project.clone(), offset);
         }
         **meta = batch.write()?;
         Ok(())
@@ -191,24 +215,24 @@ fn add_run(
 
 impl ArchiveGaps {
     fn add(&mut self, project: &ProjectName, segment: SegmentRef) {
-        let reached = self.reached.entry(project.clone()).or_default();
-        *reached = segment.to.max(*reached);
+        let read_offset = self.read_offsets.entry(project.clone()).or_default();
+        *read_offset = segment.to.max(*read_offset);
         self.segments.push((project.clone(), segment));
-        self.tried = Some(Instant::now());
+        self.last_attempt = Some(Instant::now());
     }
 }
 
-/// Stores the first archive error in `first`, and returns whether `done` was an archive error. Any
+/// Stores the first archive error in `first_error`, and returns whether `result` was an archive error. Any
 /// other error is propagated and aborts the import.
-fn note(
-    first: &mut Option<ArchiveError>,
-    done: Result<(), ReadModelError>,
+fn record_archive_error(
+    first_error: &mut Option<ArchiveError>,
+    result: Result<(), ReadModelError>,
 ) -> Result<bool, ReadModelError> {
-    match done {
+    match result {
         Err(ReadModelError::Archive(error)) => {
-            first.get_or_insert(error);
+            first_error.get_or_insert(error);
             Ok(true)
         }
-        done => done.map(|()| false),
+        result => result.map(|()| false),
     }
 }

@@ -17,7 +17,7 @@ use super::keys;
 /// Number of events after which a new page starts. Each batch rewrites the newest page.
 const PAGE_EVENTS: usize = 64;
 /// The zstd compression level, chosen for speed.
-const LEVEL: i32 = 1;
+const ZSTD_LEVEL: i32 = 1;
 /// Sorts after every event number.
 const END: EventNumber = (u64::MAX, u32::MAX);
 
@@ -25,7 +25,7 @@ const END: EventNumber = (u64::MAX, u32::MAX);
 #[derive(Debug)]
 pub(super) struct EventPages<'a> {
     db: &'a sled::Db,
-    open: BTreeMap<Vec<u8>, EventPage>,
+    loaded_pages: BTreeMap<Vec<u8>, EventPage>,
 }
 
 #[derive(Debug)]
@@ -33,7 +33,7 @@ struct EventPage {
     project: Option<ProjectName>,
     events: Vec<Arc<Event>>,
     /// The key of the next page.
-    until: Vec<u8>,
+    next_page_key: Vec<u8>,
     /// Whether the page already has rows in the database.
     is_stored: bool,
     is_changed: bool,
@@ -41,31 +41,33 @@ struct EventPage {
 
 impl<'a> EventPages<'a> {
     pub(super) fn new(db: &'a sled::Db) -> Self {
-        Self { db, open: BTreeMap::new() }
+        Self { db, loaded_pages: BTreeMap::new() }
     }
 
     /// Inserts an event. Does nothing if it is already present.
     pub(super) fn insert(&mut self, event: &Arc<Event>) -> Result<(), ReadModelError> {
         let prefix = keys::events(event.project.as_ref());
         let key = keys::numbered(prefix.clone(), event.number);
+
         if let Some(page) = self.page_of(&prefix, &key)? {
-            let at = page.events.binary_search_by_key(&event.number, |event| event.number);
-            let Err(at) = at else { return Ok(()) };
-            if at < page.events.len() || at < PAGE_EVENTS {
-                page.events.insert(at, Arc::clone(event));
+            let position = page.events.binary_search_by_key(&event.number, |event| event.number);
+            let Err(position) = position else { return Ok(()) };
+            if position < page.events.len() || position < PAGE_EVENTS {
+                page.events.insert(position, Arc::clone(event));
                 page.is_changed = true;
                 return Ok(());
             }
-            page.until.clone_from(&key);
+            page.next_page_key.clone_from(&key);
         }
+
         let page = EventPage {
             project: event.project.clone(),
             events: vec![Arc::clone(event)],
-            until: self.next(&prefix, &key)?,
+            next_page_key: self.next_page_key(&prefix, &key)?,
             is_stored: false,
             is_changed: true,
         };
-        self.open.insert(key, page);
+        self.loaded_pages.insert(key, page);
         Ok(())
     }
 
@@ -76,17 +78,20 @@ impl<'a> EventPages<'a> {
         runs: &BTreeSet<RunName>,
     ) -> Result<(), ReadModelError> {
         let prefix = keys::events(Some(project));
-        let signs: BTreeSet<SubjectHash> = runs.iter().map(|run| sign(&run.to_string())).collect();
+        let hashes: BTreeSet<SubjectHash> =
+            runs.iter().map(|run| subject_hash(&run.to_string())).collect();
+
         for row in self.db.scan_prefix(keys::subjects(Some(project))) {
             let (key, subjects) = row?;
-            if !has(&subjects, |sign| signs.contains(sign)) {
+            if !contains_hash(&subjects, |hash| hashes.contains(hash)) {
                 continue;
             }
+
             let key = keys::numbered(prefix.clone(), keys::number(&key)?);
             if let Some(page) = self.page_of(&prefix, &key)? {
-                let before = page.events.len();
+                let old_count = page.events.len();
                 page.events.retain(|event| event.kind.run().is_none_or(|run| !runs.contains(run)));
-                page.is_changed |= page.events.len() < before;
+                page.is_changed |= page.events.len() < old_count;
             }
         }
         Ok(())
@@ -99,59 +104,61 @@ impl<'a> EventPages<'a> {
         prefix: &[u8],
         key: &[u8],
     ) -> Result<Option<&mut EventPage>, ReadModelError> {
-        let before = (Bound::Included(prefix), Bound::Included(key));
-        let open = self.open.range::<[u8], _>(before).next_back();
-        let first = match open.filter(|(_, page)| key < page.until.as_slice()) {
-            Some((first, _)) => first.clone(),
+        let keys_up_to_event = (Bound::Included(prefix), Bound::Included(key));
+        let loaded_page = self.loaded_pages.range::<[u8], _>(keys_up_to_event).next_back();
+        let page_key = match loaded_page.filter(|(_, page)| key < page.next_page_key.as_slice()) {
+            Some((page_key, _)) => page_key.clone(),
             None => {
-                let Some(row) = self.db.range::<&[u8], _>(before).next_back() else {
+                let Some(row) = self.db.range::<&[u8], _>(keys_up_to_event).next_back() else {
                     return Ok(None);
                 };
-                let (first, bytes) = row?;
-                if !self.open.contains_key(first.as_ref()) {
-                    let page = self.load(prefix, &first, &bytes)?;
-                    self.open.insert(first.to_vec(), page);
+                let (page_key, bytes) = row?;
+                if !self.loaded_pages.contains_key(page_key.as_ref()) {
+                    let page = self.load(prefix, &page_key, &bytes)?;
+                    self.loaded_pages.insert(page_key.to_vec(), page);
                 }
-                first.to_vec()
+                page_key.to_vec()
             }
         };
-        Ok(self.open.get_mut(&first))
+        Ok(self.loaded_pages.get_mut(&page_key))
     }
 
     fn load(&self, prefix: &[u8], key: &[u8], bytes: &[u8]) -> Result<EventPage, ReadModelError> {
-        let events = events(bytes)?;
+        let events = decode_page(bytes)?;
         let project = events.first().and_then(|event| event.project.clone());
-        let until = self.next(prefix, key)?;
-        Ok(EventPage { project, events, until, is_stored: true, is_changed: false })
+        let next_page_key = self.next_page_key(prefix, key)?;
+        Ok(EventPage { project, events, next_page_key, is_stored: true, is_changed: false })
     }
 
     /// Returns the key of the first page after `key`.
-    fn next(&self, prefix: &[u8], key: &[u8]) -> Result<Vec<u8>, ReadModelError> {
+    fn next_page_key(&self, prefix: &[u8], key: &[u8]) -> Result<Vec<u8>, ReadModelError> {
         let end = keys::numbered(prefix.to_vec(), END);
-        let behind = (Bound::Excluded(key), Bound::Excluded(end.as_slice()));
-        let stored = self.db.range::<&[u8], _>(behind).next().transpose()?;
-        let stored = stored.map_or_else(|| end.clone(), |(key, _)| key.to_vec());
-        let open = self.open.range::<[u8], _>(behind).next();
-        Ok(open.map_or(&stored, |(key, _)| key.min(&stored)).clone())
+        let later_keys = (Bound::Excluded(key), Bound::Excluded(end.as_slice()));
+        let stored_page = self.db.range::<&[u8], _>(later_keys).next().transpose()?;
+        let stored_key = stored_page.map_or_else(|| end.clone(), |(key, _)| key.to_vec());
+        let loaded_page = self.loaded_pages.range::<[u8], _>(later_keys).next();
+        Ok(loaded_page.map_or(&stored_key, |(key, _)| key.min(&stored_key)).clone())
     }
 
     /// Adds the rows of all changed pages to `rows`. Returns the net change in the number of pages.
     pub(super) fn write(self, rows: &mut sled::Batch) -> Result<i64, ReadModelError> {
         // Reuse one compressor: creating it takes longer than compressing a page.
-        let (mut more, mut zstd) = (0, Compressor::new(LEVEL).map_err(ReadModelError::Zstd)?);
-        for (key, page) in self.open.into_iter().filter(|(_, page)| page.is_changed) {
-            let subjects = keys::subjects(page.project.as_ref());
-            let subjects = keys::numbered(subjects, keys::number(&key)?);
-            more += i64::from(!page.events.is_empty()) - i64::from(page.is_stored);
+        let mut zstd = Compressor::new(ZSTD_LEVEL).map_err(ReadModelError::Zstd)?;
+
+        let mut added_pages = 0;
+        for (key, page) in self.loaded_pages.into_iter().filter(|(_, page)| page.is_changed) {
+            let subjects_key = keys::subjects(page.project.as_ref());
+            let subjects_key = keys::numbered(subjects_key, keys::number(&key)?);
+            added_pages += i64::from(!page.events.is_empty()) - i64::from(page.is_stored);
             if page.events.is_empty() {
-                rows.remove(subjects);
+                rows.remove(subjects_key);
                 rows.remove(key);
             } else {
-                rows.insert(subjects, signs(&page.events));
-                rows.insert(key, row(&mut zstd, &page.events)?);
+                rows.insert(subjects_key, subject_hashes(&page.events));
+                rows.insert(key, encode_page(&mut zstd, &page.events)?);
             }
         }
-        Ok(more)
+        Ok(added_pages)
     }
 }
 
@@ -166,33 +173,36 @@ pub(super) fn about<'a>(
     impl DoubleEndedIterator<Item = Result<Vec<Arc<Event>>, ReadModelError>> + 'a,
     ReadModelError,
 > {
-    let pages = keys::events(project);
-    let rows = match subject {
-        "" => pages.clone(),
+    let page_prefix = keys::events(project);
+    let scan_prefix = match subject {
+        "" => page_prefix.clone(),
         _ => keys::subjects(project),
     };
-    let wanted = sign(subject);
-    let from = keys::numbered(rows.clone(), from);
+    let wanted_hash = subject_hash(subject);
+
+    let from = keys::numbered(scan_prefix.clone(), from);
     // The number may be in the middle of a page.
-    let first = db.range(rows.clone()..=from.clone()).next_back().transpose()?;
-    let first = first.map_or(from, |(key, _)| key.to_vec());
-    Ok(db.range(first..keys::numbered(rows, END)).map(move |row| {
+    let first_key = db.range(scan_prefix.clone()..=from.clone()).next_back().transpose()?;
+    let first_key = first_key.map_or(from, |(key, _)| key.to_vec());
+
+    Ok(db.range(first_key..keys::numbered(scan_prefix, END)).map(move |row| {
         let (key, value) = row?;
         if subject.is_empty() {
-            return events(&value);
+            return decode_page(&value);
         }
-        if !has(&value, |sign| *sign == wanted) {
+        if !contains_hash(&value, |hash| *hash == wanted_hash) {
             return Ok(Vec::new());
         }
+
         let number = keys::number(&key)?;
-        match db.get(keys::numbered(pages.clone(), number))? {
-            Some(value) => events(&value),
+        match db.get(keys::numbered(page_prefix.clone(), number))? {
+            Some(value) => decode_page(&value),
             // The run was archived concurrently, which removed both rows.
             None if !db.contains_key(&key)? => Ok(Vec::new()),
             None => {
-                let (index, n) = number;
+                let (index, position) = number;
                 Err(ReadModelError::Damaged(format!(
-                    "the events starting at {index}.{n} are missing"
+                    "the events starting at {index}.{position} are missing"
                 )))
             }
         }
@@ -201,35 +211,40 @@ pub(super) fn about<'a>(
 
 /// Encodes a page for storage. Pages are compressed because sled keeps written data in memory well
 /// beyond its cache size, and a page's events are very similar.
-fn row(zstd: &mut Compressor<'_>, events: &[Arc<Event>]) -> Result<Vec<u8>, ReadModelError> {
+fn encode_page(
+    zstd: &mut Compressor<'_>,
+    events: &[Arc<Event>],
+) -> Result<Vec<u8>, ReadModelError> {
     zstd.compress(&encode(&events)).map_err(ReadModelError::Zstd)
 }
 
-fn events(row: &[u8]) -> Result<Vec<Arc<Event>>, ReadModelError> {
-    let plain = zstd::decode_all(row).map_err(ReadModelError::Zstd)?;
-    Ok(decode("an event page in the read model", &plain)?)
+fn decode_page(row: &[u8]) -> Result<Vec<Arc<Event>>, ReadModelError> {
+    let decompressed = zstd::decode_all(row).map_err(ReadModelError::Zstd)?;
+    Ok(decode("an event page in the read model", &decompressed)?)
 }
 
 /// A hash that identifies a subject together with all of its parts.
 type SubjectHash = [u8; 4];
 
 /// Hashes the head of `subject`. A collision only costs a query an unnecessary page read.
-fn sign(subject: &str) -> SubjectHash {
+fn subject_hash(subject: &str) -> SubjectHash {
     crc32c::crc32c(head(subject).as_bytes()).to_be_bytes()
 }
 
 /// Returns the concatenated hashes of all subjects of `events`.
-fn signs(events: &[Arc<Event>]) -> Vec<u8> {
-    let mut signs = BTreeSet::new();
+fn subject_hashes(events: &[Arc<Event>]) -> Vec<u8> {
+    let mut hashes = BTreeSet::new();
     for kind in events.iter().map(|event| &event.kind) {
         let run = kind.run().map(ToString::to_string);
-        signs.extend([run, non_run_subject(kind)].iter().flatten().map(|subject| sign(subject)));
+        hashes.extend(
+            [run, non_run_subject(kind)].iter().flatten().map(|subject| subject_hash(subject)),
+        );
     }
-    signs.into_iter().flatten().collect()
+    hashes.into_iter().flatten().collect()
 }
 
-fn has(signs: &[u8], is_wanted: impl Fn(&SubjectHash) -> bool) -> bool {
-    signs.as_chunks().0.iter().any(is_wanted)
+fn contains_hash(hashes: &[u8], is_wanted: impl Fn(&SubjectHash) -> bool) -> bool {
+    hashes.as_chunks().0.iter().any(is_wanted)
 }
 
 /// Returns an event's subject, unless that is a part of the event's run.
@@ -241,8 +256,9 @@ fn non_run_subject(kind: &EventKind) -> Option<String> {
 /// Returns the top-level part of a subject, such as `digits-42` for `digits-42/train[3].2`. Events
 /// are indexed by it.
 fn head(subject: &str) -> &str {
-    let end = subject.match_indices(['/', '@', '[', '.', ':', ' ']).find(|(at, _)| *at > 0);
-    end.map_or(subject, |(at, _)| &subject[..at])
+    let end =
+        subject.match_indices(['/', '@', '[', '.', ':', ' ']).find(|(position, _)| *position > 0);
+    end.map_or(subject, |(position, _)| &subject[..position])
 }
 
 #[cfg(test)]
@@ -280,12 +296,12 @@ mod tests {
     #[test]
     fn event_page_is_compressed_and_garbled_page_is_corruption() {
         let page: Vec<_> = (0..PAGE_EVENTS as u64).map(event).collect();
-        let stored =
-            row(&mut Compressor::new(LEVEL).expect("made"), &page).expect("it is compressed");
+        let stored = encode_page(&mut Compressor::new(ZSTD_LEVEL).expect("made"), &page)
+            .expect("it is compressed");
         assert!(stored.len() * 4 < encode(&page).len(), "{} bytes", stored.len());
-        assert_eq!(events(&stored).expect("it reads"), page);
+        assert_eq!(decode_page(&stored).expect("it reads"), page);
         for garbled in [&stored[..stored.len() - 1], &encode(&page), &[]] {
-            assert!(events(garbled).expect_err("it is none").is_damage());
+            assert!(decode_page(garbled).expect_err("it is none").is_damage());
         }
     }
 

@@ -26,12 +26,12 @@ pub(super) const NAMES: [u8; 2] = [LAYOUT, b'n'];
 
 /// Returns the key prefix of a project's event pages. Cluster-wide events have no project.
 pub(super) fn events(project: Option<&ProjectName>) -> Vec<u8> {
-    within(EVENTS, project.map(ProjectName::as_str).unwrap_or_default())
+    project_prefix(EVENTS, project.map(ProjectName::as_str).unwrap_or_default())
 }
 
 /// Returns the key prefix of the subject hashes of a project's event pages.
 pub(super) fn subjects(project: Option<&ProjectName>) -> Vec<u8> {
-    within(SUBJECTS, project.map(ProjectName::as_str).unwrap_or_default())
+    project_prefix(SUBJECTS, project.map(ProjectName::as_str).unwrap_or_default())
 }
 
 pub(super) fn numbered(mut key: Vec<u8>, number: EventNumber) -> Vec<u8> {
@@ -43,9 +43,9 @@ pub(super) fn numbered(mut key: Vec<u8>, number: EventNumber) -> Vec<u8> {
 /// Extracts the event number from the end of a key.
 pub(super) fn number(key: &[u8]) -> Result<EventNumber, ReadModelError> {
     let number = || {
-        let (rest, n) = key.split_last_chunk()?;
+        let (rest, position) = key.split_last_chunk()?;
         let (_, index) = rest.split_last_chunk()?;
-        Some((u64::from_be_bytes(*index), u32::from_be_bytes(*n)))
+        Some((u64::from_be_bytes(*index), u32::from_be_bytes(*position)))
     };
     number().ok_or_else(|| ReadModelError::Damaged("a key has no event number".to_owned()))
 }
@@ -59,7 +59,7 @@ pub(super) fn created(key: &[u8]) -> Option<(u64, Uid)> {
 
 /// Returns the key prefix of a project's runs.
 pub(super) fn runs(project: &ProjectName) -> Vec<u8> {
-    within(RUNS, project.as_str())
+    project_prefix(RUNS, project.as_str())
 }
 
 pub(super) fn run(project: &ProjectName, created_ms: u64, uid: Uid) -> Vec<u8> {
@@ -70,12 +70,12 @@ pub(super) fn run(project: &ProjectName, created_ms: u64, uid: Uid) -> Vec<u8> {
 }
 
 pub(super) fn name(project: &ProjectName, run: &str) -> Vec<u8> {
-    let mut key = within(NAMES, project.as_str());
+    let mut key = project_prefix(NAMES, project.as_str());
     key.extend_from_slice(run.as_bytes());
     key
 }
 
-fn within(kind: [u8; 2], project: &str) -> Vec<u8> {
+fn project_prefix(kind: [u8; 2], project: &str) -> Vec<u8> {
     let mut key = kind.to_vec();
     key.extend_from_slice(project.as_bytes());
     key.push(0);

@@ -54,22 +54,26 @@ pub(super) fn events(
     if from != (0, 0) && from <= meta.floor {
         return Err(ReadModelError::Compacted { floor: meta.floor });
     }
-    let (mut items, mut next) = (Vec::new(), meta.next);
+
+    let mut items = Vec::new();
+    let mut next = meta.next;
     for project in [Some(project), None] {
-        let (mut looked, found) = (0, items.len());
+        let mut scanned_count = 0;
+        let earlier_items = items.len();
         'pages: for page in event_pages::about(db, project, subject, from)? {
             for event in page?.into_iter().filter(|event| event.number >= from) {
-                if items.len() - found > limit || looked == SCANNED_MAX {
+                if items.len() - earlier_items > limit || scanned_count == SCANNED_MAX {
                     next = next.min(event.number);
                     break 'pages;
                 }
-                looked += 1;
+                scanned_count += 1;
                 if is_about(&event, subject) {
                     items.push(event);
                 }
             }
         }
     }
+
     items.sort_unstable_by_key(|event| event.number);
     next = items.get(limit).map_or(next, |event| next.min(event.number));
     let items = items.into_iter().take_while(|event| event.number < next);
@@ -83,23 +87,27 @@ pub(super) fn runs(
     project: &ProjectName,
     query: &RunQuery,
 ) -> Result<(Vec<RunRow>, Option<String>), ReadModelError> {
-    let first = keys::runs(project);
-    let mut end = first.clone();
+    let start = keys::runs(project);
+    let mut end = start.clone();
     end.extend_from_slice(&[0xff; 24]);
     if !query.before.is_empty() {
         let key = db.get(keys::name(project, &query.before))?;
         end = key.ok_or_else(|| ReadModelError::Cursor(query.before.clone()))?.to_vec();
     }
+
     let mut items: Vec<RunRow> = Vec::new();
-    let mut passed = None;
-    for (looked, row) in db.range(first..end).rev().enumerate() {
+    let mut cursor = None;
+    for (scanned_count, row) in db.range(start..end).rev().enumerate() {
         let row: RunRow = decode("a run in the read model", &row?.1)?;
-        if items.len() == query.limit || looked == SCANNED_MAX {
-            return Ok((items, passed));
+        if items.len() == query.limit || scanned_count == SCANNED_MAX {
+            return Ok((items, cursor));
         }
-        passed = Some(row.name.clone());
-        let wanted = |want: &str, is: &str| want.is_empty() || want == is;
-        if wanted(&query.pipeline, &row.pipeline) && wanted(&query.state, &row.state) {
+
+        cursor = Some(row.name.clone());
+        let matches_filter = |filter: &str, value: &str| filter.is_empty() || filter == value;
+        if matches_filter(&query.pipeline, &row.pipeline)
+            && matches_filter(&query.state, &row.state)
+        {
             items.push(row);
         }
     }
@@ -114,16 +122,18 @@ pub(super) fn newest(
 ) -> Result<Vec<Event>, ReadModelError> {
     let mut items = Vec::new();
     for project in [Some(project), None] {
-        let (mut looked, found) = (0, items.len());
+        let mut scanned_count = 0;
+        let earlier_items = items.len();
         for page in event_pages::about(db, project, subject, (0, 0))?.rev() {
             let page = page?;
-            looked += page.len();
+            scanned_count += page.len();
             items.extend(page.into_iter().rev().filter(|event| is_about(event, subject)));
-            if items.len() - found >= limit || looked >= SCANNED_MAX {
+            if items.len() - earlier_items >= limit || scanned_count >= SCANNED_MAX {
                 break;
             }
         }
     }
+
     items.sort_unstable_by_key(|event| event.number);
     let newest = items.split_off(items.len().saturating_sub(limit));
     Ok(newest.into_iter().map(Arc::unwrap_or_clone).collect())
@@ -136,13 +146,14 @@ pub(super) fn archived_runs(
     limit: usize,
 ) -> Result<Vec<RunRow>, ReadModelError> {
     meta(db)?;
-    let first = keys::runs(project);
+    let start = keys::runs(project);
     let end = match before {
         Some((created_ms, uid)) => keys::run(project, created_ms, uid),
-        None => [first.as_slice(), &[0xff; 24]].concat(),
+        None => [start.as_slice(), &[0xff; 24]].concat(),
     };
+
     let mut items = Vec::new();
-    for row in db.range(first..end).rev() {
+    for row in db.range(start..end).rev() {
         let row: RunRow = decode("a run in the read model", &row?.1)?;
         if row.archived.is_some() {
             items.push(row);
@@ -182,12 +193,12 @@ pub(super) fn place(
 pub(super) fn runs_by_uid(
     db: &sled::Db,
     project: &ProjectName,
-    beginning: &str,
+    prefix: &str,
 ) -> Result<Vec<String>, ReadModelError> {
     let mut names = Vec::new();
     for row in db.scan_prefix(keys::runs(project)) {
         let (key, value) = row?;
-        if keys::created(&key).is_some_and(|(_, uid)| uid.to_string().starts_with(beginning)) {
+        if keys::created(&key).is_some_and(|(_, uid)| uid.to_string().starts_with(prefix)) {
             let row: RunRow = decode("a run in the read model", &value)?;
             names.push(row.name);
         }

@@ -28,11 +28,11 @@ use crate::search::SearchRow;
 /// Size of sled's in-memory cache. Other pages are cheap to read from the OS page cache.
 const CACHE_BYTES: u64 = 4 << 20;
 /// Number of corrupt databases retained for inspection. Older ones are removed.
-const ASIDE_MAX: usize = 1;
+const QUARANTINED_MAX: usize = 1;
 /// Number of Raft log entries between flushes. Unflushed data is indexed again from the state.
 const FLUSH_ENTRIES: u64 = 10_000;
 /// Free space required before writes resume after the disk was full: a few sled segments.
-const ROOM_BYTES: u64 = 4 << 20;
+const FREE_BYTES_MIN: u64 = 4 << 20;
 /// Delay between attempts to acquire the database lock.
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 /// Number of attempts to acquire the database lock: two seconds in total.
@@ -61,7 +61,7 @@ struct ReadModelWriter {
     /// `None` until the rows have been checked.
     meta: Option<ReadModelMeta>,
     /// The log index at the last flush.
-    flushed: u64,
+    flushed_index: u64,
     gaps: ArchiveGaps,
 }
 
@@ -77,8 +77,9 @@ impl ReadModel {
             rebuilt_ms: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
         };
+
         match open(dir) {
-            Ok(db) => model.with(|writer| writer.db = Some(db)),
+            Ok(db) => model.with_writer(|writer| writer.db = Some(db)),
             Err(error) => model.handle_catch_up_error(&error),
         }
         model
@@ -87,18 +88,19 @@ impl ReadModel {
     /// Brings the read model up to date with the state and the archives in `store`. Checks the rows
     /// first if that has not been done yet.
     ///
-    /// `has_all` says that the state includes every acknowledged entry. Rows that are ahead of such
+    /// `is_state_current` says that the state includes every acknowledged entry. Rows that are ahead of such
     /// a state come from a different history and are discarded. Otherwise they are kept, and serve
     /// queries until the state catches up.
     pub(crate) fn catch_up(
         &self,
         source: &(String, u64),
-        (state, has_all): (&State, bool),
+        state: &State,
+        is_state_current: bool,
         store: &BlobStore,
     ) -> Result<(), ReadModelError> {
-        self.with(|writer| {
+        self.with_writer(|writer| {
             if self.is_full.load(Ordering::Relaxed) {
-                if !has_room(&self.dir) {
+                if !has_free_space(&self.dir) {
                     return Err(ReadModelError::Full);
                 }
                 tracing::info!(
@@ -112,6 +114,7 @@ impl ReadModel {
                 *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
                 *writer = ReadModelWriter::default();
             }
+
             if writer.db.is_none() {
                 // The last attempt to open a new database failed, perhaps because the disk was
                 // full.
@@ -119,46 +122,48 @@ impl ReadModel {
                 writer.meta = None;
             }
             let Some(db) = writer.db.clone() else { return Err(ReadModelError::NotReady) };
-            let past = guarded(|| {
+
+            let import_result = catch_panic(|| {
                 let mut meta = match writer.meta.take() {
                     Some(meta) => meta,
                     None => {
                         writer.gaps = ArchiveGaps::default();
-                        check(&db, source)?
+                        check_rows(&db, source)?
                     }
                 };
-                if has_all && is_ahead(&meta, state) {
+
+                if is_state_current && is_ahead(&meta, state) {
                     tracing::warn!("read model is ahead of the state; rebuilding it");
                     *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
                     db.clear()?;
-                    (meta, writer.gaps) = (
-                        ReadModelMeta { source: source.clone(), ..ReadModelMeta::default() },
-                        ArchiveGaps::default(),
-                    );
+                    meta = ReadModelMeta { source: source.clone(), ..ReadModelMeta::default() };
+                    writer.gaps = ArchiveGaps::default();
                 }
+
                 // Index live runs even if the archive's blobs are unavailable.
                 let gaps = &mut writer.gaps;
-                let past = match (ArchiveImporter { db: &db, meta: &mut meta, gaps, state, store })
-                    .take()
-                {
+                let importer = ArchiveImporter { db: &db, meta: &mut meta, gaps, state, store };
+                let import_result = match importer.take() {
                     Err(error) if !matches!(error, ReadModelError::Archive(_)) => {
                         return Err(error);
                     }
-                    past => past,
+                    import_result => import_result,
                 };
+
                 while !write::step(&db, &mut meta, state)? {}
-                if meta.next.0.abs_diff(writer.flushed) >= FLUSH_ENTRIES {
+                if meta.next.0.abs_diff(writer.flushed_index) >= FLUSH_ENTRIES {
                     db.flush()?;
-                    writer.flushed = meta.next.0;
+                    writer.flushed_index = meta.next.0;
                 }
                 writer.meta = Some(meta);
-                Ok(past)
+                Ok(import_result)
             })?;
-            let served = self.readers.read().unwrap_or_else(PoisonError::into_inner).is_some();
-            if !served {
+
+            let is_serving = self.readers.read().unwrap_or_else(PoisonError::into_inner).is_some();
+            if !is_serving {
                 *self.readers.write().unwrap_or_else(PoisonError::into_inner) = Some(db);
             }
-            past
+            import_result
         })
     }
 
@@ -195,20 +200,23 @@ impl ReadModel {
     pub(super) fn rebuild(&self, error: &ReadModelError) {
         self.rebuilt_ms.store(wall_ms(), Ordering::Relaxed);
         *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
-        self.with(|writer| {
+
+        self.with_writer(|writer| {
             *writer = ReadModelWriter::default();
-            let aside = aside(&self.dir);
+let quarantine_dir = quarantine_path(&self.dir);
             tracing::error!(
-                error = error_chain(error), dir = %self.dir.display(), aside = %aside.display(),
+                error = error_chain(error), dir = %self.dir.display(), aside = %quarantine_dir.display(),
                 "read model is corrupt; moving it aside and rebuilding it; nothing else is affected"
             );
+
             prune_quarantined_databases(&self.dir);
             if self.dir.exists()
-                && let Err(error) = fs_err::rename(&self.dir, &aside)
+                && let Err(error) = fs_err::rename(&self.dir, &quarantine_dir)
             {
                 tracing::error!(%error, "failed to move corrupt read model aside; serving lists from the live state only");
                 return;
             }
+
             match open(&self.dir) {
                 Ok(db) => writer.db = Some(db),
                 Err(error) => {
@@ -220,8 +228,8 @@ impl ReadModel {
 
     /// Flushes buffered writes to disk.
     pub(crate) fn flush(&self) -> Result<(), ReadModelError> {
-        self.with(|writer| match &writer.db {
-            Some(db) => guarded(|| Ok(db.flush().map(drop)?)),
+        self.with_writer(|writer| match &writer.db {
+            Some(db) => catch_panic(|| Ok(db.flush().map(drop)?)),
             None => Ok(()),
         })
     }
@@ -306,44 +314,46 @@ impl ReadModel {
         f: impl FnOnce(&sled::Db) -> Result<T, ReadModelError>,
     ) -> Result<T, ReadModelError> {
         let readers = self.readers.read().unwrap_or_else(PoisonError::into_inner);
-        let answer = guarded(|| f(readers.as_ref().ok_or_else(|| self.not_ready())?));
+        let result = catch_panic(|| f(readers.as_ref().ok_or_else(|| self.not_ready())?));
         drop(readers);
-        if answer.as_ref().is_err_and(ReadModelError::is_damage) {
+
+        if result.as_ref().is_err_and(ReadModelError::is_damage) {
             *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
-            self.with(|writer| writer.meta = None);
+            self.with_writer(|writer| writer.meta = None);
             self.suspect.notify_one();
         }
-        answer
+        result
     }
 
     fn not_ready(&self) -> ReadModelError {
-        match self.is_full.load(Ordering::Relaxed) {
-            true => ReadModelError::Full,
-            false => ReadModelError::NotReady,
+        if self.is_full.load(Ordering::Relaxed) {
+            ReadModelError::Full
+        } else {
+            ReadModelError::NotReady
         }
     }
 
-    fn with<T>(&self, f: impl FnOnce(&mut ReadModelWriter) -> T) -> T {
+    fn with_writer<T>(&self, f: impl FnOnce(&mut ReadModelWriter) -> T) -> T {
         f(&mut self.writer.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// Returns whether the disk accepts writes again. The reported free space ignores quotas, so this
 /// also tries a write.
-fn has_room(dir: &Path) -> bool {
+fn has_free_space(dir: &Path) -> bool {
     // The directory may not exist if the disk was too full to create it.
-    let there = if dir.exists() { dir } else { dir.parent().unwrap_or(dir) };
-    let has_some = statvfs(there).map_or(true, |found| {
-        found.blocks_available().saturating_mul(found.fragment_size()) >= ROOM_BYTES
+    let existing_dir = if dir.exists() { dir } else { dir.parent().unwrap_or(dir) };
+    let reports_free_space = statvfs(existing_dir).map_or(true, |stats| {
+        stats.blocks_available().saturating_mul(stats.fragment_size()) >= FREE_BYTES_MIN
     });
-    has_some && probe_free_space(&there.join(".room")).is_ok()
+    reports_free_space && probe_free_space(&existing_dir.join(".room")).is_ok()
 }
 
-/// Writes `ROOM_BYTES` to a temporary file, which is removed even if the write fails.
+/// Writes `FREE_BYTES_MIN` to a temporary file, which is removed even if the write fails.
 fn probe_free_space(path: &Path) -> io::Result<()> {
     let mut file = fs_err::File::create(path)?;
     fs_err::remove_file(path)?;
-    io::copy(&mut io::repeat(0).take(ROOM_BYTES), &mut file)?;
+    io::copy(&mut io::repeat(0).take(FREE_BYTES_MIN), &mut file)?;
     file.sync_all()
 }
 
@@ -353,12 +363,12 @@ pub(super) fn open(dir: &Path) -> Result<sled::Db, ReadModelError> {
     let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
     let mut tries = 0;
     loop {
-        match guarded(|| Ok(config.open()?)) {
+        match catch_panic(|| Ok(config.open()?)) {
             Err(ReadModelError::Sled(error)) if is_locked(&error) && tries < LOCK_TRIES => {
                 tries += 1;
                 std::thread::sleep(LOCK_PAUSE);
             }
-            done => return done,
+            result => return result,
         }
     }
 }
@@ -370,7 +380,7 @@ fn is_locked(error: &sled::Error) -> bool {
 }
 
 /// Runs `f` and converts a panic into an error, because sled panics on some corrupt files.
-fn guarded<T>(f: impl FnOnce() -> Result<T, ReadModelError>) -> Result<T, ReadModelError> {
+fn catch_panic<T>(f: impl FnOnce() -> Result<T, ReadModelError>) -> Result<T, ReadModelError> {
     catch_unwind(AssertUnwindSafe(f)).unwrap_or_else(|panic| {
         let text = panic
             .downcast_ref::<String>()
@@ -383,36 +393,38 @@ fn guarded<T>(f: impl FnOnce() -> Result<T, ReadModelError>) -> Result<T, ReadMo
 
 /// Checks the row counts against those that the last batch recorded, and returns the progress. An
 /// empty or outdated database starts from scratch.
-fn check(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, ReadModelError> {
-    let fresh = ReadModelMeta { source: source.clone(), ..ReadModelMeta::default() };
-    let Some(first) = db.first()? else { return Ok(fresh) };
-    let damaged = |what: String| Err(ReadModelError::Damaged(what));
+fn check_rows(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, ReadModelError> {
+    let empty_meta = ReadModelMeta { source: source.clone(), ..ReadModelMeta::default() };
+    let Some(first_row) = db.first()? else { return Ok(empty_meta) };
+    let damaged = |message: String| Err(ReadModelError::Damaged(message));
     let Some(_) = db.get(META)? else {
-        if first.0.first() == Some(&LAYOUT) {
+        if first_row.0.first() == Some(&LAYOUT) {
             return damaged("its metadata is missing".to_owned());
         }
         tracing::info!("read model has a different layout; rebuilding it");
         db.clear()?;
-        return Ok(fresh);
+        return Ok(empty_meta);
     };
+
     let meta = query::meta(db)?;
     if meta.source != *source {
         tracing::warn!("read model belongs to a different cluster history; rebuilding it");
         db.clear()?;
-        return Ok(fresh);
+        return Ok(empty_meta);
     }
+
     let count = |prefix: [u8; 2]| -> Result<u64, ReadModelError> {
         db.scan_prefix(prefix).try_fold(0, |count, row| row.map(|_| count + 1).map_err(Into::into))
     };
-    for (what, prefix, expected) in [
+    for (row_kind, prefix, expected) in [
         ("event pages", EVENTS, meta.pages),
         ("subject indexes", SUBJECTS, meta.pages),
         ("runs", RUNS, meta.runs),
         ("run names", NAMES, meta.runs),
     ] {
-        let found = count(prefix)?;
-        if found != expected {
-            return damaged(format!("found {found} {what}, expected {expected}"));
+        let actual = count(prefix)?;
+        if actual != expected {
+            return damaged(format!("found {actual} {row_kind}, expected {expected}"));
         }
     }
     Ok(meta)
@@ -424,7 +436,7 @@ fn is_ahead(meta: &ReadModelMeta, state: &State) -> bool {
     meta.next > (newest.0, newest.1 + 1)
 }
 
-fn aside(dir: &Path) -> PathBuf {
+fn quarantine_path(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(format!(".broken-{}", wall_ms()));
     dir.with_file_name(name)
@@ -436,13 +448,17 @@ fn prune_quarantined_databases(dir: &Path) {
     let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else { return };
     let prefix = format!("{}.broken-", name.to_string_lossy());
     let Ok(entries) = fs_err::read_dir(parent) else { return };
-    let mut old: Vec<_> = entries
+
+    let mut quarantined_dirs: Vec<_> = entries
         .flatten()
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
         .map(|entry| entry.path())
         .collect();
-    old.sort();
-    for path in old.iter().take((old.len() + 1).saturating_sub(ASIDE_MAX)) {
+    quarantined_dirs.sort();
+
+    for path in
+        quarantined_dirs.iter().take((quarantined_dirs.len() + 1).saturating_sub(QUARANTINED_MAX))
+    {
         if let Err(error) = fs_err::remove_dir_all(path) {
             tracing::warn!(%error, "failed to remove old corrupt read model");
         }

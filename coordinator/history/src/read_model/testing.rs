@@ -157,7 +157,7 @@ impl ReadModelFixture {
     }
 
     pub(crate) fn catch_up(&self, model: &ReadModel) -> Result<(), ReadModelError> {
-        model.catch_up(&self.source, (&self.state, true), &self.store)
+        model.catch_up(&self.source, &self.state, true, &self.store)
     }
 
     /// Catches up as the updater does, rebuilding the read model if it is corrupt. Returns whether

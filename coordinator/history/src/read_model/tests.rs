@@ -1,7 +1,10 @@
 //! Tests the read model against a real state.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use runyard_state::entity::Task;
 use runyard_types::{ProjectName, RunName};
 
 use super::error::ReadModelError;
@@ -10,7 +13,7 @@ use super::query::{EventQueryResult, RunQuery};
 use super::row::RunRow;
 use super::store::{self, ReadModel};
 use super::testing::ReadModelFixture;
-use crate::archive::read::{read_archived_run_events, run_at};
+use crate::archive::read::{read_archived_run_events, run_at, segments_in};
 
 type QueryResults = (EventQueryResult, EventQueryResult, Vec<RunRow>, Vec<RunRow>);
 
@@ -203,14 +206,14 @@ fn f10_read_model_keeps_rows_while_state_lags_after_restart() {
     drop(model);
     // Simulate a restart in a cluster that has no leader yet.
     let model = ReadModel::open(&dir);
-    let behind = model.catch_up(&world.source, (&before, false), &world.store);
+    let behind = model.catch_up(&world.source, &before, false, &world.store);
     behind.expect("it waits");
     assert_eq!(answers(&model, &world), told, "it answers meanwhile");
     world.history(1);
     world.catch_up(&model).expect("it goes on");
     assert_eq!(answers(&model, &world).0.items[..told.0.items.len()], told.0.items);
     // Events that are missing from an up-to-date state are discarded.
-    model.catch_up(&world.source, (&before, true), &world.store).expect("it is rebuilt");
+    model.catch_up(&world.source, &before, true, &world.store).expect("it is rebuilt");
     assert_eq!(answers(&model, &world).2.len(), 10);
 }
 
@@ -400,14 +403,21 @@ fn rebuilt_read_model_includes_archived_runs() {
     assert!(rebuilt.0.items.len() > 60, "{}", rebuilt.0.items.len());
     assert_eq!(rebuilt, followed);
     for name in &archived {
-        let place = model.place(&world.project, &name.to_string()).expect("an answer");
-        let known = place.expect("it is archived");
+        let position = model.place(&world.project, &name.to_string()).expect("an answer");
+        let (offset, created_ms) = position.expect("it is archived");
         let archive = &world.state.archives[&world.project];
-        let told = read_archived_run_events(&world.store, &world.project, archive, name, known);
+        let told = read_archived_run_events(
+            &world.store,
+            &world.project,
+            archive,
+            name,
+            offset,
+            created_ms,
+        );
         let told: Vec<_> = told.expect("read").iter().map(|event| event.kind.name()).collect();
         assert!(told.starts_with(&["run.submitted"]) && told.contains(&"run.finished"), "{told:?}");
         let (run, tasks) =
-            run_at(&world.store, &world.project, archive, known.0).expect("it is there");
+            run_at(&world.store, &world.project, archive, offset).expect("it is there");
         assert_eq!((&run.name, tasks.len()), (name, 1));
         let uid = run.uid.to_string();
         let found = model.runs_by_uid(&world.project, &uid).expect("an answer");
@@ -469,4 +479,34 @@ fn read_model_skips_damaged_segment_and_indexes_remaining_archives() {
         assert!(matches!(error, ReadModelError::Archive(_)), "{error}");
         assert_eq!(is_found(&model, &archived[1], &default), [true; 3]);
     }
+}
+
+#[test]
+fn archived_run_has_its_metrics_even_if_its_task_is_in_the_next_segment() {
+    let mut world = ReadModelFixture::new();
+    for (loss, summary_bytes) in [(1.0, 5 << 20), (2.0, 5 << 20), (3.0, 0)] {
+        let run = world.submit("t");
+        world.cancel(&run);
+        let key = runyard_test_state::task(&format!("{run}/train"));
+        let mut task = Task::clone(&world.state.tasks[&key]);
+        task.result.metrics.insert("loss".into(), loss);
+        task.result.summary = "x".repeat(summary_bytes);
+        world.state.tasks.insert_mut(key, Arc::new(task));
+    }
+    world.archive();
+    let archive = &world.state.archives[&world.project];
+    let segments = segments_in(&world.store, &world.project, archive, 0..u64::MAX);
+    assert_eq!(segments.expect("readable").len(), 2);
+
+    let dir = tempfile::tempdir().expect("a folder");
+    let model = ReadModel::open(&dir.path().join("read-model"));
+    world.catch_up(&model).expect("it follows");
+    assert_eq!(model.archive_indexed_to(&world.project).expect("ready"), archive.end);
+    let mut losses = Vec::new();
+    let visited = model.visit_archived_runs(&world.project, |row| {
+        losses.extend(row.into_message().metrics.remove("loss"));
+        ControlFlow::Continue(())
+    });
+    visited.expect("ready");
+    assert_eq!(losses, [3.0, 2.0, 1.0]);
 }

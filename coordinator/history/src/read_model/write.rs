@@ -22,36 +22,42 @@ pub(super) fn step(
     state: &State,
 ) -> Result<bool, ReadModelError> {
     if is_behind(meta.next, state.events_floor) {
-        return bridge(db, meta, state).map(|()| false);
+        return skip_dropped_events(db, meta, state).map(|()| false);
     }
-    let found: Vec<_> =
+
+    let events: Vec<_> =
         state.events.range(meta.next..).take(BATCH).map(|(_, event)| event).collect();
-    let Some(last) = found.last() else { return Ok(true) };
+    let Some(last) = events.last() else { return Ok(true) };
+
     let mut batch = ReadModelBatch::new(db, meta.clone());
     let mut runs = BTreeSet::new();
-    for event in &found {
+    for event in &events {
         batch.event(state, event)?;
         if let (Some(project), Some(run)) = (&event.project, event.kind.run()) {
             runs.insert((project, run));
         }
     }
+
     for (project, run) in runs {
         match state.run(project, run) {
-            Some(known) => batch.run(
+            Some(live_run) => batch.run(
                 project,
-                &RunRow::of(known),
-                keys::run(project, known.created_at.0, known.uid),
+                &RunRow::of(live_run),
+                keys::run(project, live_run.created_at.0, live_run.uid),
             )?,
             // The run has since been archived, so take its final state from its events.
-            None if state.is_archived(project, run) => batch.finished(project, run, &found)?,
+            None if state.is_archived(project, run) => {
+                batch.update_final_state(project, run, &events)?
+            }
             // The run was deleted.
             None => {}
         }
     }
-    batch.meta.next = after(last.number);
-    let full = found.len() == BATCH;
+
+    batch.meta.next = next_event_number(last.number);
+    let is_batch_full = events.len() == BATCH;
     *meta = batch.write()?;
-    Ok(!full)
+    Ok(!is_batch_full)
 }
 
 /// Returns whether the state has dropped events that are not indexed yet.
@@ -59,13 +65,17 @@ fn is_behind(next: EventNumber, floor: EventNumber) -> bool {
     floor != (0, 0) && next <= floor
 }
 
-fn after(number: EventNumber) -> EventNumber {
+fn next_event_number(number: EventNumber) -> EventNumber {
     (number.0, number.1 + 1)
 }
 
 /// Skips the events that the state has dropped by indexing all of its runs directly. The progress
 /// advances only after the last row.
-fn bridge(db: &sled::Db, meta: &mut ReadModelMeta, state: &State) -> Result<(), ReadModelError> {
+fn skip_dropped_events(
+    db: &sled::Db,
+    meta: &mut ReadModelMeta,
+    state: &State,
+) -> Result<(), ReadModelError> {
     // Dropped events are in the archive, and thus already imported, unless the state had to discard
     // them unarchived.
     let is_lost = state.events_lost != (0, 0) && meta.next <= state.events_lost;
@@ -75,20 +85,22 @@ fn bridge(db: &sled::Db, meta: &mut ReadModelMeta, state: &State) -> Result<(), 
             "events were dropped from the state before the read model indexed them"
         );
     }
+
     let runs: Vec<_> = state.runs.values().collect();
-    for some in runs.chunks(BATCH) {
+    for chunk in runs.chunks(BATCH) {
         let mut batch = ReadModelBatch::new(db, meta.clone());
-        for run in some {
+        for run in chunk {
             let key = keys::run(&run.project, run.created_at.0, run.uid);
             batch.run(&run.project, &RunRow::of(run), key)?;
         }
         *meta = batch.write()?;
     }
+
     let mut batch = ReadModelBatch::new(db, meta.clone());
     if is_lost {
         batch.meta.floor = state.events_lost;
     }
-    batch.meta.next = after(state.events_floor);
+    batch.meta.next = next_event_number(state.events_floor);
     *meta = batch.write()?;
     Ok(())
 }
@@ -98,14 +110,19 @@ pub(super) struct ReadModelBatch<'a> {
     rows: sled::Batch,
     pages: EventPages<'a>,
     /// Runs whose events are to be removed.
-    gone: BTreeMap<ProjectName, BTreeSet<RunName>>,
+    removed_runs: BTreeMap<ProjectName, BTreeSet<RunName>>,
     pub(super) meta: ReadModelMeta,
 }
 
 impl<'a> ReadModelBatch<'a> {
     pub(super) fn new(db: &'a sled::Db, meta: ReadModelMeta) -> Self {
-        let (rows, pages) = (sled::Batch::default(), EventPages::new(db));
-        Self { db, rows, pages, gone: BTreeMap::new(), meta }
+        Self {
+            db,
+            rows: sled::Batch::default(),
+            pages: EventPages::new(db),
+            removed_runs: BTreeMap::new(),
+            meta,
+        }
     }
 
     /// Adds an event. Duplicates are ignored, since the newest events are in both the state and the
@@ -122,18 +139,23 @@ impl<'a> ReadModelBatch<'a> {
         if run.is_some_and(|(project, run)| state.run(project, run).is_none()) {
             return Ok(());
         }
+
         if let (Some(project), EventKind::RunDeleted { run, .. }) = (&event.project, &event.kind) {
-            self.forget(project, run)?;
+            self.remove_deleted_run(project, run)?;
         }
         self.pages.insert(event)
     }
 
     /// Removes a deleted run and its events.
-    fn forget(&mut self, project: &ProjectName, run: &RunName) -> Result<(), ReadModelError> {
+    fn remove_deleted_run(
+        &mut self,
+        project: &ProjectName,
+        run: &RunName,
+    ) -> Result<(), ReadModelError> {
         self.remove_archived_run_events(project, run);
-        let name = keys::name(project, &run.to_string());
-        if let Some(key) = self.db.get(&name)? {
-            self.rows.remove(name);
+        let name_key = keys::name(project, &run.to_string());
+        if let Some(key) = self.db.get(&name_key)? {
+            self.rows.remove(name_key);
             self.rows.remove(key);
             self.meta.runs = self.meta.runs.saturating_sub(1);
         }
@@ -142,7 +164,7 @@ impl<'a> ReadModelBatch<'a> {
 
     /// Removes the events of an archived run.
     pub(super) fn remove_archived_run_events(&mut self, project: &ProjectName, run: &RunName) {
-        self.gone.entry(project.clone()).or_default().insert(run.clone());
+        self.removed_runs.entry(project.clone()).or_default().insert(run.clone());
     }
 
     pub(super) fn run(
@@ -151,20 +173,21 @@ impl<'a> ReadModelBatch<'a> {
         row: &RunRow,
         key: Vec<u8>,
     ) -> Result<(), ReadModelError> {
-        let name = keys::name(project, &row.name);
-        if self.db.get(&name)?.is_none() {
+        let name_key = keys::name(project, &row.name);
+        if self.db.get(&name_key)?.is_none() {
             self.meta.runs += 1;
-            self.rows.insert(name, key.as_slice());
+            self.rows.insert(name_key, key.as_slice());
         }
+
         // Skip the write if the row is unchanged, as it is for most of a run's events.
         let row = encode(row);
-        if self.db.get(&key)?.is_none_or(|known| known != row) {
+        if self.db.get(&key)?.is_none_or(|stored_row| stored_row != row) {
             self.rows.insert(key, row);
         }
         Ok(())
     }
 
-    fn finished(
+    fn update_final_state(
         &mut self,
         project: &ProjectName,
         run: &RunName,
@@ -173,9 +196,10 @@ impl<'a> ReadModelBatch<'a> {
         let Some(key) = self.db.get(keys::name(project, &run.to_string()))? else { return Ok(()) };
         let Some(bytes) = self.db.get(&key)? else { return Ok(()) };
         let mut row: RunRow = decode("a run in the read model", &bytes)?;
+
         for event in events.iter().filter(|event| event.project.as_ref() == Some(project)) {
-            if let EventKind::RunFinished { run: own, state, .. } = &event.kind
-                && own == run
+            if let EventKind::RunFinished { run: finished_run, state, .. } = &event.kind
+                && finished_run == run
             {
                 row.state.clone_from(state);
             }
@@ -185,11 +209,12 @@ impl<'a> ReadModelBatch<'a> {
     }
 
     pub(super) fn write(mut self) -> Result<ReadModelMeta, ReadModelError> {
-        for (project, runs) in &self.gone {
+        for (project, runs) in &self.removed_runs {
             self.pages.forget(project, runs)?;
         }
-        let more = self.pages.write(&mut self.rows)?;
-        self.meta.pages = self.meta.pages.saturating_add_signed(more);
+        let added_pages = self.pages.write(&mut self.rows)?;
+        self.meta.pages = self.meta.pages.saturating_add_signed(added_pages);
+
         self.rows.insert(&META, encode(&self.meta));
         self.db.apply_batch(self.rows)?;
         Ok(self.meta)

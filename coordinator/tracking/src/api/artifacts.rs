@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::Stream;
 use runyard_blobs::RelPath;
 use runyard_blobs::tree::{ContentReader, TreeBrowser, TreeItem};
+use runyard_transport::task::blocking;
 use runyard_types::Digest;
 
 use super::ProjectTracking;
@@ -30,35 +31,35 @@ pub enum ArtifactOwner {
 }
 
 impl ArtifactOwner {
-    /// Returns the place of `path` in the project's tree, if the owner may be changed.
+    /// Returns where `path` is in the project's tree, if the owner may be changed.
     pub(super) fn writable(
         &self,
-        data: &TrackingSnapshot,
+        snapshot: &TrackingSnapshot,
         path: &RelPath,
     ) -> Result<TreePath, TrackingError> {
         match self {
-            Self::Run(id) => _ = data.active_run(id)?,
-            Self::Model(id) => _ = data.active_model(id)?,
+            Self::Run(id) => _ = snapshot.active_run(id)?,
+            Self::Model(id) => _ = snapshot.active_model(id)?,
             Self::Tree(_) => {
-                let why = "a version's files cannot be changed; register a new version";
-                return Err(TrackingError::Invalid(why.to_owned()));
+                let message = "a version's files cannot be changed; register a new version";
+                return Err(TrackingError::Invalid(message.to_owned()));
             }
         }
-        Ok(self.locate(data, path)?.1)
+        Ok(self.locate(snapshot, path)?.1)
     }
 
     fn locate(
         &self,
-        data: &TrackingSnapshot,
+        snapshot: &TrackingSnapshot,
         path: &RelPath,
     ) -> Result<(Option<Digest>, TreePath), TrackingError> {
-        let (root, mut place) = match self {
-            Self::Run(id) => (data.root(), data.run_dir(id)?.join("artifacts")),
-            Self::Model(id) => (data.root(), data.model_dir(id)?.join("artifacts")),
+        let (root, mut tree_path) = match self {
+            Self::Run(id) => (snapshot.root(), snapshot.run_dir(id)?.join("artifacts")),
+            Self::Model(id) => (snapshot.root(), snapshot.model_dir(id)?.join("artifacts")),
             Self::Tree(root) => (Some(*root), TreePath::default()),
         };
-        place.0.extend(path.names().map(str::to_owned));
-        Ok((root, place))
+        tree_path.0.extend(path.names().map(str::to_owned));
+        Ok((root, tree_path))
     }
 }
 
@@ -84,22 +85,23 @@ impl ArtifactDownload {
     /// Returns the file's verified content, a few MiB at a time.
     pub fn into_stream(self) -> impl Stream<Item = Result<Bytes, TrackingError>> + Send + 'static {
         let file = Arc::new(self);
-        futures::stream::try_unfold(0, move |next: usize| Arc::clone(&file).read_from(next))
+        futures::stream::try_unfold(0, move |first_chunk: usize| {
+            Arc::clone(&file).read_from(first_chunk)
+        })
     }
 
-    /// Reads some chunks, starting with chunk `next`. Also returns the chunk that follows them.
+    /// Reads some chunks, starting with chunk `first_chunk`. Also returns the chunk that follows them.
     async fn read_from(
         self: Arc<Self>,
-        next: usize,
+        first_chunk: usize,
     ) -> Result<Option<(Bytes, usize)>, TrackingError> {
-        let end = self.chunks.len().min(next + READ_AHEAD_CHUNKS);
-        if next == end {
+        let end = self.chunks.len().min(first_chunk + READ_AHEAD_CHUNKS);
+        if first_chunk == end {
             return Ok(None);
         }
-        let read =
-            tokio::task::spawn_blocking(move || self.blobs.read_run(&self.chunks[next..end]));
-        let parts = read.await??;
-        Ok(Some((parts.concat().into(), next + parts.len())))
+
+        let parts = blocking(move || self.blobs.read_run(&self.chunks[first_chunk..end])).await??;
+        Ok(Some((parts.concat().into(), first_chunk + parts.len())))
     }
 }
 
@@ -110,19 +112,21 @@ impl ProjectTracking {
         owner: &ArtifactOwner,
         path: &str,
     ) -> Result<Vec<ArtifactEntry>, TrackingError> {
-        self.read_entry(owner, path, |blobs, root, found| {
-            let (Some(root), Some(TreeItem::Dir(node))) = (root, found) else {
+        self.read_entry(owner, path, |blobs, root, item| {
+            let (Some(root), Some(TreeItem::Dir(node))) = (root, item) else {
                 return Ok(Vec::new());
             };
-            let (mut browser, mut listed) = (TreeBrowser::new(blobs, root), Vec::new());
+
+            let mut browser = TreeBrowser::new(blobs, root);
+            let mut listing = Vec::new();
             for entry in browser.entries(node)?.iter() {
                 let bytes = match browser.resolve(entry)? {
                     Some(TreeItem::File(content)) => Some(content.size),
                     Some(TreeItem::Dir(_)) | None => None,
                 };
-                listed.push(ArtifactEntry { name: entry.name.clone(), bytes });
+                listing.push(ArtifactEntry { name: entry.name.clone(), bytes });
             }
-            Ok(listed)
+            Ok(listing)
         })
         .await
     }
@@ -134,7 +138,7 @@ impl ProjectTracking {
         path: &str,
     ) -> Result<ArtifactDownload, TrackingError> {
         let name = shown(path);
-        self.read_entry(owner, path, move |blobs, _, found| match found {
+        self.read_entry(owner, path, move |blobs, _, item| match item {
             Some(TreeItem::File(content)) => {
                 let chunks = ContentReader::new(content).into_chunk_ids(blobs)?;
                 Ok(ArtifactDownload { bytes: content.size, blobs: blobs.clone(), chunks })
@@ -155,7 +159,7 @@ impl ProjectTracking {
         owner: &ArtifactOwner,
         path: &str,
     ) -> Result<Option<Digest>, TrackingError> {
-        self.read_entry(owner, path, |_, _, found| match found {
+        self.read_entry(owner, path, |_, _, item| match item {
             Some(TreeItem::Dir(node)) => Ok(Some(node)),
             _ => Ok(None),
         })
@@ -168,7 +172,8 @@ impl ProjectTracking {
         owner: &ArtifactOwner,
         path: &str,
     ) -> Result<(), TrackingError> {
-        let (owner, path) = (owner.clone(), limits::parse_artifact_path(path)?);
+        let owner = owner.clone();
+        let path = limits::parse_artifact_path(path)?;
         self.amend(move |draft| draft.tree.remove(&[owner.writable(&draft.data, &path)?])).await
     }
 
@@ -182,13 +187,15 @@ impl ProjectTracking {
         + Sync
         + 'static,
     ) -> Result<T, TrackingError> {
-        let (owner, path) = (owner.clone(), limits::parse_artifact_path(path)?);
+        let owner = owner.clone();
+        let path = limits::parse_artifact_path(path)?;
+
         self.cell
             .read(
                 |_| (),
-                move |blobs, data, _| {
-                    let (root, place) = owner.locate(data, &path)?;
-                    read(blobs, root, blobs.find(root, &place)?)
+                move |blobs, snapshot, _| {
+                    let (root, tree_path) = owner.locate(snapshot, &path)?;
+                    read(blobs, root, blobs.find(root, &tree_path)?)
                 },
             )
             .await

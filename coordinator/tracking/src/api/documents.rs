@@ -15,12 +15,16 @@ impl ProjectTracking {
         change: impl FnOnce(Option<Value>) -> Result<Option<Value>, TrackingError> + Send + 'static,
     ) -> Result<Option<Value>, TrackingError> {
         limits::check_length("document name", name, limits::LOCATION_CHARS_MAX)?;
-        let (name, may_grow) = (name.to_owned(), self.admit_growth());
+        let name = name.to_owned();
+        let growth_check = self.admit_growth();
+
         self.amend(move |draft| {
-            let old = draft.data.document(&name);
-            let old_bytes = old.as_ref().map_or(0, |old| old.to_string().len());
-            let new = change(old)?;
-            let text = new.as_ref().map(Value::to_string);
+            let old_document = draft.data.document(&name);
+            let old_bytes =
+                old_document.as_ref().map_or(0, |old_document| old_document.to_string().len());
+            let new_document = change(old_document)?;
+            let text = new_document.as_ref().map(Value::to_string);
+
             if let Some(text) = &text {
                 // The parser limits nesting, and must be able to read the document back.
                 if text.len() > limits::DOCUMENT_BYTES_MAX
@@ -33,12 +37,13 @@ impl ProjectTracking {
                     )));
                 }
                 if text.len() > old_bytes {
-                    may_grow?;
+                    growth_check?;
                     draft.data.check_has_room()?;
                 }
             }
+
             draft.data.put_document(name, text);
-            Ok(new)
+            Ok(new_document)
         })
         .await
     }

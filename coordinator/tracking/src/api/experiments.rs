@@ -20,6 +20,7 @@ impl ProjectTracking {
         tags.iter().try_for_each(|(key, value)| limits::check_experiment_tag(key, value))?;
         let location = artifact_location.filter(|location| !location.is_empty());
         limits::check_optional("artifact location", &location, limits::LOCATION_CHARS_MAX)?;
+
         let name = name.to_owned();
         self.add(move |draft| {
             check_name_is_free(&draft.data, &name)?;
@@ -34,6 +35,7 @@ impl ProjectTracking {
 
     pub async fn rename_experiment(&self, id: &str, name: &str) -> Result<(), TrackingError> {
         limits::check_experiment_name(name)?;
+
         let (id, name) = (id.to_owned(), name.to_owned());
         self.amend(move |draft| {
             let experiment = Experiment::clone(draft.data.active_experiment(&id)?);
@@ -53,6 +55,7 @@ impl ProjectTracking {
         value: &str,
     ) -> Result<(), TrackingError> {
         limits::check_experiment_tag(key, value)?;
+
         let (id, key, value) = (id.to_owned(), key.to_owned(), value.to_owned());
         self.add(move |draft| {
             let mut experiment = Experiment::clone(draft.data.active_experiment(&id)?);
@@ -83,9 +86,10 @@ impl ProjectTracking {
     /// Marks an experiment as deleted, with its runs and logged models.
     pub async fn delete_experiment(&self, id: &str) -> Result<(), TrackingError> {
         if id == Experiment::DEFAULT_ID {
-            let why = "the experiment Default cannot be deleted; delete its runs instead";
-            return Err(TrackingError::Invalid(why.to_owned()));
+            let message = "the experiment Default cannot be deleted; delete its runs instead";
+            return Err(TrackingError::Invalid(message.to_owned()));
         }
+
         let id = id.to_owned();
         self.amend(move |draft| set_deleted(&mut draft.data, &id, true)).await
     }
@@ -98,32 +102,43 @@ impl ProjectTracking {
 }
 
 fn check_name_is_free(data: &TrackingSnapshot, name: &str) -> Result<(), TrackingError> {
-    let Some(other) = data.experiment_named(name) else { return Ok(()) };
-    let remedy = match other.is_deleted() {
-        true => " It is deleted; restore it, or choose another name.",
-        false => "",
+    let Some(experiment_with_name) = data.experiment_named(name) else { return Ok(()) };
+    let remedy = if experiment_with_name.is_deleted() {
+        " It is deleted; restore it, or choose another name."
+    } else {
+        ""
     };
     let name = shown(name);
     Err(TrackingError::AlreadyExists(format!("Experiment(name={name}) already exists.{remedy}")))
 }
 
-fn set_deleted(data: &mut TrackingSnapshot, id: &str, deleted: bool) -> Result<(), TrackingError> {
+fn set_deleted(
+    data: &mut TrackingSnapshot,
+    id: &str,
+    is_deleted: bool,
+) -> Result<(), TrackingError> {
     let experiment = Experiment::clone(data.experiment(id)?);
-    if experiment.is_deleted() == deleted {
-        let stage = if deleted { "active" } else { "deleted" };
+    if experiment.is_deleted() == is_deleted {
+        let stage = if is_deleted { "active" } else { "deleted" };
         return Err(TrackingError::NotFound(format!("No {stage} Experiment with id={id} exists")));
     }
-    let (before, updated_ms) = (data.clone(), now_ms());
-    let deleted_ms = deleted.then_some(updated_ms);
+
+    let old_data = data.clone();
+    let updated_ms = now_ms();
+    let deleted_ms = is_deleted.then_some(updated_ms);
+
     // MLflow restores all runs, but only the models that were deleted with the experiment.
-    for run in before.runs().filter(|run| run.experiment_id == id && run.is_deleted() != deleted) {
+    for run in
+        old_data.runs().filter(|run| run.experiment_id == id && run.is_deleted() != is_deleted)
+    {
         data.put_run(TrackedRun { deleted_ms, ..TrackedRun::clone(run) });
     }
-    for model in before.models().filter(|model| model.experiment_id == id) {
+    for model in old_data.models().filter(|model| model.experiment_id == id) {
         if model.deleted_ms == experiment.deleted_ms {
             data.put_model(LoggedModel { deleted_ms, updated_ms, ..LoggedModel::clone(model) });
         }
     }
+
     data.put_experiment(Experiment { deleted_ms, updated_ms, ..experiment });
     Ok(())
 }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_transport::task::blocking;
+
 use super::ProjectTracking;
 use super::runs::extend_run;
 use crate::commit::PointBuffer;
@@ -20,17 +22,19 @@ pub struct RunBatch {
 
 impl RunBatch {
     fn check(&self) -> Result<(), TrackingError> {
-        let (params, tags) = (self.params.len(), self.tags.len());
-        limits::check_count("params", params, limits::BATCH_PARAMS_MAX)?;
-        limits::check_count("tags", tags, limits::BATCH_PARAMS_MAX)?;
-        let all = self.metrics.len() + params + tags;
-        limits::check_count("metrics, params, and tags", all, limits::BATCH_ITEMS_MAX)?;
+        let (param_count, tag_count) = (self.params.len(), self.tags.len());
+        limits::check_count("params", param_count, limits::BATCH_PARAMS_MAX)?;
+        limits::check_count("tags", tag_count, limits::BATCH_PARAMS_MAX)?;
+        let item_count = self.metrics.len() + param_count + tag_count;
+        limits::check_count("metrics, params, and tags", item_count, limits::BATCH_ITEMS_MAX)?;
+
         self.metrics.iter().try_for_each(limits::check_metric)?;
         self.tags.iter().try_for_each(|(key, value)| limits::check_tag(key, value))?;
-        let mut seen = BTreeSet::new();
+
+        let mut seen_keys = BTreeSet::new();
         for (key, value) in &self.params {
             limits::check_param(key, value)?;
-            if !seen.insert(key) {
+            if !seen_keys.insert(key) {
                 return Err(TrackingError::Invalid(format!(
                     "Duplicate parameter keys have been submitted: ['{key}']. Please ensure the \
                      request contains only one param value per param key."
@@ -48,10 +52,12 @@ impl ProjectTracking {
     pub async fn log_batch(&self, run_id: &str, batch: RunBatch) -> Result<(), TrackingError> {
         batch.check()?;
         self.admit_growth()?;
+
         let RunBatch { metrics, params, tags } = batch;
         if params.is_empty() && tags.is_empty() && self.cell.buffer(run_id, &metrics).await? {
             return Ok(());
         }
+
         let run_id = run_id.to_owned();
         self.cell
             .write(move |draft| {
@@ -59,6 +65,7 @@ impl ProjectTracking {
                 if !params.is_empty() || !tags.is_empty() {
                     draft.data.check_has_room()?;
                 }
+
                 extend_run(draft, &run_id, |run| {
                     add_params(&mut run.params, params, &format!("run ID='{run_id}'"))?;
                     tags.into_iter().for_each(|(key, value)| run.set_tag(key, value));
@@ -77,17 +84,22 @@ impl ProjectTracking {
         run_id: &str,
         keys: &[String],
     ) -> Result<BTreeMap<String, Vec<MetricPoint>>, TrackingError> {
-        let (run_id, keys) = (run_id.to_owned(), BTreeSet::from_iter(keys.iter().cloned()));
-        let (own_id, own_keys) = (run_id.clone(), keys.clone());
-        let buffered = move |buffer: &PointBuffer| buffer.points_of(&own_id, &own_keys);
+        let run_id = run_id.to_owned();
+        let keys = BTreeSet::from_iter(keys.iter().cloned());
+        let collect_buffered = {
+            let (run_id, keys) = (run_id.clone(), keys.clone());
+            move |buffer: &PointBuffer| buffer.points_of(&run_id, &keys)
+        };
+
         self.cell
-            .read(buffered, move |blobs, data, buffered| {
-                let mut all = read_run_points(blobs, data.root(), &data.run_dir(&run_id)?, &keys)?;
-                for (key, points) in buffered.into_iter().flatten() {
-                    all.entry(key).or_default().extend(points);
+            .read(collect_buffered, move |blobs, data, buffered_points| {
+                let mut points_by_metric =
+                    read_run_points(blobs, data.root(), &data.run_dir(&run_id)?, &keys)?;
+                for (key, points) in buffered_points.into_iter().flatten() {
+                    points_by_metric.entry(key).or_default().extend(points);
                 }
-                all.values_mut().for_each(normalize_points);
-                Ok(all)
+                points_by_metric.values_mut().for_each(normalize_points);
+                Ok(points_by_metric)
             })
             .await
     }
@@ -100,30 +112,30 @@ impl ProjectTracking {
     ) -> Result<Vec<MetricPoint>, TrackingError> {
         let mut points =
             self.points(run_id, &[key.to_owned()]).await?.remove(key).unwrap_or_default();
-        let sorted = tokio::task::spawn_blocking(move || {
+        let sort_task = blocking(move || {
             points.sort_by(MetricPoint::cmp_by_time);
             points
         });
-        Ok(sorted.await?)
+        Ok(sort_task.await?)
     }
 }
 
 /// Adds parameters, unless one has another value already. `owner` names their run or model.
 pub(super) fn add_params(
-    known: &mut BTreeMap<String, String>,
+    logged_params: &mut BTreeMap<String, String>,
     params: Vec<(String, String)>,
     owner: &str,
 ) -> Result<(), TrackingError> {
     for (key, value) in params {
-        if let Some(old) = known.get(&key).filter(|old| **old != value) {
+        if let Some(old_value) = logged_params.get(&key).filter(|old_value| **old_value != value) {
             return Err(TrackingError::Invalid(format!(
                 "Changing param values is not allowed. Param with key='{key}' was already logged \
                  with value='{}' for {owner}. Attempted logging new value '{}'.",
-                shown(old),
+                shown(old_value),
                 shown(&value)
             )));
         }
-        known.insert(key, value);
+        logged_params.insert(key, value);
     }
     Ok(())
 }

@@ -26,16 +26,20 @@ impl ProjectTracking {
     /// Creates a logged model with the status `Pending`.
     pub async fn create_model(
         &self,
-        new: NewLoggedModel,
+        new_model: NewLoggedModel,
     ) -> Result<Arc<LoggedModel>, TrackingError> {
-        let NewLoggedModel { experiment_id, name, model_type, source_run_id, params, tags } = new;
+        let NewLoggedModel { experiment_id, name, model_type, source_run_id, params, tags } =
+            new_model;
         limits::check_model_name(&name)?;
         limits::check_optional("model type", &model_type, limits::NAME_CHARS_MAX)?;
         source_run_id.iter().try_for_each(|id| limits::check_id("run ID", id))?;
         params.iter().chain(&tags).try_for_each(limits::check_model_entry)?;
-        let (id, origin) = (format!("m-{:032x}", rand::random::<u128>()), self.origin.clone());
+
+        let id = format!("m-{:032x}", rand::random::<u128>());
+        let origin = self.origin.clone();
         self.add(move |draft| {
-            let (experiment, at_ms) = (draft.data.active_experiment(&experiment_id)?, now_ms());
+            let experiment = draft.data.active_experiment(&experiment_id)?;
+            let at_ms = now_ms();
             let model = LoggedModel {
                 experiment_id: experiment.id.clone(),
                 artifact_uri: experiment.artifact_uri(&format!("models/{id}")),
@@ -52,6 +56,7 @@ impl ProjectTracking {
                 tags: BTreeMap::from_iter(tags),
                 metrics: Vec::new(),
             };
+
             limits::check_model(&model)?;
             Ok(draft.data.put_model(model))
         })
@@ -108,9 +113,9 @@ impl ProjectTracking {
         self.amend(move |draft| {
             let mut model = LoggedModel::clone(draft.data.active_model(&id)?);
             model.tags.remove(&key).ok_or_else(|| {
-                let why =
+                let message =
                     format!("No tag with key '{}' found for model with ID '{id}'.", shown(&key));
-                TrackingError::NotFound(why)
+                TrackingError::NotFound(message)
             })?;
             draft.data.put_model(model);
             Ok(())
@@ -122,7 +127,8 @@ impl ProjectTracking {
     pub async fn delete_model(&self, id: &str) -> Result<(), TrackingError> {
         let id = id.to_owned();
         self.amend(move |draft| {
-            let (model, updated_ms) = (LoggedModel::clone(draft.data.model(&id)?), now_ms());
+            let model = LoggedModel::clone(draft.data.model(&id)?);
+            let updated_ms = now_ms();
             let deleted_ms = model.deleted_ms.or(Some(updated_ms));
             draft.data.put_model(LoggedModel { deleted_ms, updated_ms, ..model });
             Ok(())

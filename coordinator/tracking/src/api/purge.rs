@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
 
 use super::ProjectTracking;
@@ -21,29 +22,32 @@ struct PurgeList {
 }
 
 impl PurgeList {
-    fn of(
+    fn find(
         data: &TrackingSnapshot,
         host: &dyn TrackingHost,
         project: &ProjectName,
         deleted_until_ms: i64,
     ) -> Self {
-        let is_old = |deleted_ms: Option<i64>| deleted_ms.is_some_and(|at| at <= deleted_until_ms);
+        let is_expired =
+            |deleted_ms: Option<i64>| deleted_ms.is_some_and(|at_ms| at_ms <= deleted_until_ms);
         let is_orphan = |origin: &Option<StageOrigin>| {
             let run = origin.as_ref().and_then(|origin| origin.attempt.task.run());
             run.is_some_and(|run| host.is_run_deleted(project, run))
         };
-        let experiments = data.experiments().filter(|experiment| is_old(experiment.deleted_ms));
+
+        let experiments = data.experiments().filter(|experiment| is_expired(experiment.deleted_ms));
         let experiments: BTreeSet<&String> = experiments.map(|experiment| &experiment.id).collect();
         let runs = data.runs().filter(|run| {
-            is_old(run.deleted_ms)
+            is_expired(run.deleted_ms)
                 || is_orphan(&run.origin)
                 || experiments.contains(&run.experiment_id)
         });
         let models = data.models().filter(|model| {
-            is_old(model.deleted_ms)
+            is_expired(model.deleted_ms)
                 || is_orphan(&model.origin)
                 || experiments.contains(&model.experiment_id)
         });
+
         Self {
             runs: runs.map(|run| run.id.clone()).collect(),
             models: models.map(|model| model.id.clone()).collect(),
@@ -61,20 +65,24 @@ impl ProjectTracking {
     /// deleted at least `keep_deleted` ago. Returns the number of entities removed.
     pub async fn purge(&self, keep_deleted: Duration) -> Result<usize, TrackingError> {
         let keep_ms = i64::try_from(keep_deleted.as_millis()).unwrap_or(i64::MAX);
-        let (cell, until_ms) = (Arc::clone(&self.cell), now_ms().saturating_sub(keep_ms));
-        let list = move |data: &TrackingSnapshot| {
-            PurgeList::of(data, &*cell.host, &cell.blobs.project, until_ms)
+        let until_ms = now_ms().saturating_sub(keep_ms);
+        let cell = Arc::clone(&self.cell);
+        let find_purgeable = move |data: &TrackingSnapshot| {
+            PurgeList::find(data, &*cell.host, &cell.blobs.project, until_ms)
         };
+
         // Usually there is nothing to do, and then writers need not wait for the scan.
-        let (data, preview) = (self.snapshot().await?, list.clone());
-        if tokio::task::spawn_blocking(move || preview(&data).len()).await? == 0 {
+        let data = self.snapshot().await?;
+        let preview = find_purgeable.clone();
+        if blocking(move || preview(&data).len()).await? == 0 {
             return Ok(0);
         }
+
         self.amend(move |draft| {
-            let purged = list(&draft.data);
-            draft.remove(&purged.runs, &purged.models)?;
-            purged.experiments.iter().for_each(|id| draft.data.remove_experiment(id));
-            Ok(purged.len())
+            let purge_list = find_purgeable(&draft.data);
+            draft.remove(&purge_list.runs, &purge_list.models)?;
+            purge_list.experiments.iter().for_each(|id| draft.data.remove_experiment(id));
+            Ok(purge_list.len())
         })
         .await
     }

@@ -35,12 +35,14 @@ pub struct RunUpdate {
 }
 
 impl ProjectTracking {
-    pub async fn create_run(&self, new: NewRun) -> Result<Arc<TrackedRun>, TrackingError> {
-        new.tags.iter().try_for_each(|(key, value)| limits::check_tag(key, value))?;
-        limits::check_length("user ID", &new.user, limits::USER_CHARS_MAX)?;
-        let (id, origin) = (format!("{:032x}", rand::random::<u128>()), self.origin.clone());
-        let mut tags: BTreeMap<String, String> = new.tags.into_iter().collect();
-        let name = match (new.name, tags.remove(RUN_NAME_TAG).filter(|tag| !tag.is_empty())) {
+    pub async fn create_run(&self, new_run: NewRun) -> Result<Arc<TrackedRun>, TrackingError> {
+        new_run.tags.iter().try_for_each(|(key, value)| limits::check_tag(key, value))?;
+        limits::check_length("user ID", &new_run.user, limits::USER_CHARS_MAX)?;
+
+        let id = format!("{:032x}", rand::random::<u128>());
+        let origin = self.origin.clone();
+        let mut tags: BTreeMap<String, String> = new_run.tags.into_iter().collect();
+        let name = match (new_run.name, tags.remove(RUN_NAME_TAG).filter(|tag| !tag.is_empty())) {
             (name, Some(tag)) if name.is_empty() || name == tag => tag,
             (name, Some(tag)) => {
                 return Err(TrackingError::Invalid(format!(
@@ -55,7 +57,8 @@ impl ProjectTracking {
         };
         limits::check_tag(RUN_NAME_TAG, &name)?;
         tags.insert(RUN_NAME_TAG.to_owned(), name.clone());
-        let (experiment_id, user, start_ms) = (new.experiment_id, new.user, new.start_ms);
+
+        let NewRun { experiment_id, user, start_ms, .. } = new_run;
         self.add(move |draft| {
             let experiment = draft.data.active_experiment(&experiment_id)?;
             let run = TrackedRun {
@@ -77,6 +80,7 @@ impl ProjectTracking {
                 model_inputs: Vec::new(),
                 model_outputs: Vec::new(),
             };
+
             limits::check_run(&run)?;
             Ok(draft.data.put_run(run))
         })
@@ -90,7 +94,9 @@ impl ProjectTracking {
         update: RunUpdate,
     ) -> Result<Arc<TrackedRun>, TrackingError> {
         limits::check_tag(RUN_NAME_TAG, update.name.as_deref().unwrap_or_default())?;
-        let (id, attempt) = (id.to_owned(), self.origin.clone().map(|origin| origin.attempt));
+
+        let id = id.to_owned();
+        let attempt = self.origin.clone().map(|origin| origin.attempt);
         self.amend(move |draft| {
             let mut run = TrackedRun::clone(draft.data.active_run(&id)?);
             if let Some(status) = update.status {
@@ -102,6 +108,7 @@ impl ProjectTracking {
                 }
                 run.status = status;
             }
+
             run.end_ms = update.end_ms.or(run.end_ms);
             run.set_tag(RUN_NAME_TAG.to_owned(), update.name.unwrap_or_default());
             Ok(draft.data.put_run(run))
@@ -157,13 +164,16 @@ impl ProjectTracking {
         limits::check_count("inputs", datasets.len() + model_ids.len(), limits::BATCH_ITEMS_MAX)?;
         datasets.iter().try_for_each(limits::check_dataset)?;
         model_ids.iter().try_for_each(|id| limits::check_id("model ID", id))?;
+
         let id = id.to_owned();
         self.add(move |draft| {
             extend_run(draft, &id, |run| {
-                for new in datasets {
-                    let mut known = run.dataset_inputs.iter();
-                    if !known.any(|old| old.name == new.name && old.digest == new.digest) {
-                        run.dataset_inputs.push(new);
+                for dataset in datasets {
+                    let mut inputs = run.dataset_inputs.iter();
+                    if !inputs
+                        .any(|input| input.name == dataset.name && input.digest == dataset.digest)
+                    {
+                        run.dataset_inputs.push(dataset);
                     }
                 }
                 push_new(&mut run.model_inputs, model_ids);
@@ -181,6 +191,7 @@ impl ProjectTracking {
     ) -> Result<(), TrackingError> {
         limits::check_count("outputs", models.len(), limits::BATCH_ITEMS_MAX)?;
         models.iter().try_for_each(|model| limits::check_id("model ID", &model.model_id))?;
+
         let id = id.to_owned();
         self.add(move |draft| {
             extend_run(draft, &id, |run| {
@@ -201,15 +212,19 @@ impl ProjectTracking {
         let id = id.to_owned();
         self.add(move |draft| {
             extend_run(draft, &id, |run| {
-                let known = run.tags.get(MODEL_HISTORY_TAG).map_or("[]", String::as_str);
-                let mut all: Vec<serde_json::Value> =
-                    serde_json::from_str(known).map_err(|_| {
-                        let why =
+                let history_json = run.tags.get(MODEL_HISTORY_TAG).map_or("[]", String::as_str);
+                let mut history: Vec<serde_json::Value> = serde_json::from_str(history_json)
+                    .map_err(|_| {
+                        let message =
                             format!("the tag {MODEL_HISTORY_TAG} is not a JSON list; delete it");
-                        TrackingError::Invalid(why)
+                        TrackingError::Invalid(message)
                     })?;
-                push_new(&mut all, vec![model]);
-                run.set_tag(MODEL_HISTORY_TAG.to_owned(), serde_json::Value::from(all).to_string());
+
+                push_new(&mut history, vec![model]);
+                run.set_tag(
+                    MODEL_HISTORY_TAG.to_owned(),
+                    serde_json::Value::from(history).to_string(),
+                );
                 Ok(())
             })
         })
@@ -230,10 +245,10 @@ pub(super) fn extend_run(
     Ok(())
 }
 
-fn push_new<T: PartialEq>(known: &mut Vec<T>, items: Vec<T>) {
+fn push_new<T: PartialEq>(list: &mut Vec<T>, items: Vec<T>) {
     for item in items {
-        if !known.contains(&item) {
-            known.push(item);
+        if !list.contains(&item) {
+            list.push(item);
         }
     }
 }

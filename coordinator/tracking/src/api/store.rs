@@ -20,14 +20,20 @@ pub struct TrackingStore {
     blobs: Arc<BlobStore>,
     host: Arc<dyn TrackingHost>,
     cache: Arc<ChunkCache>,
-    switch: Arc<BufferingSwitch>,
+    buffering: Arc<BufferingSwitch>,
     cells: Arc<Mutex<BTreeMap<ProjectName, Arc<ProjectCell>>>>,
 }
 
 impl TrackingStore {
     /// Creates a store that loads each project on first use.
     pub fn new(blobs: Arc<BlobStore>, host: Arc<dyn TrackingHost>) -> Self {
-        Self { blobs, host, cache: Arc::default(), switch: Arc::default(), cells: Arc::default() }
+        Self {
+            blobs,
+            host,
+            cache: Arc::default(),
+            buffering: Arc::default(),
+            cells: Arc::default(),
+        }
     }
 
     /// Returns a handle that writes as a user. See [`ProjectTracking::written_by`].
@@ -39,7 +45,7 @@ impl TrackingStore {
                 project.clone(),
                 Arc::clone(&self.cache),
             );
-            Arc::new(ProjectCell::new(blobs, Arc::clone(&self.host), Arc::clone(&self.switch)))
+            Arc::new(ProjectCell::new(blobs, Arc::clone(&self.host), Arc::clone(&self.buffering)))
         });
         ProjectTracking { cell: Arc::clone(cell), origin: None }
     }
@@ -47,13 +53,13 @@ impl TrackingStore {
     /// Commits all buffered points. For `duration`, points are then acknowledged only once they are
     /// committed, so that the leader can hand over without losing any.
     pub async fn suspend_buffering(&self, duration: Duration) {
-        self.switch.suspend(duration);
+        self.buffering.suspend(duration);
         self.flush().await;
     }
 
     /// Tries once to commit all buffered points, and stops buffering and the store's timers for good.
     pub async fn close(&self) {
-        self.switch.close();
+        self.buffering.close();
         self.flush().await;
     }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use runyard_blobs::chunk::{WHOLE_BYTES_MAX, cut_bytes};
 use runyard_blobs::store::CollectionGuard;
 use runyard_blobs::{Chunk, ChunkRef, RelPath};
+use runyard_transport::task::blocking;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{ArtifactOwner, ProjectTracking};
@@ -19,8 +20,8 @@ pub struct ArtifactUpload {
     tracking: ProjectTracking,
     owner: ArtifactOwner,
     path: RelPath,
-    stored: Vec<ChunkRef>,
-    unstored: Vec<u8>,
+    stored_chunks: Vec<ChunkRef>,
+    buffer: Vec<u8>,
     received_bytes: u64,
     /// Keeps collection from deleting the stored chunks before the file is committed.
     guard: CollectionGuard,
@@ -40,14 +41,15 @@ impl ProjectTracking {
         }
         self.admit_growth()?;
         owner.writable(&self.snapshot().await?, &path)?;
+
         Ok(ArtifactUpload {
             _permit: self.cell.upload_permit()?,
             guard: self.cell.blobs.guard(),
             tracking: self.clone(),
             owner: owner.clone(),
             path,
-            stored: Vec::new(),
-            unstored: Vec::new(),
+            stored_chunks: Vec::new(),
+            buffer: Vec::new(),
             received_bytes: 0,
         })
     }
@@ -63,38 +65,54 @@ impl ArtifactUpload {
                 limits::ARTIFACT_BYTES_MAX >> 30
             )));
         }
-        self.unstored.extend_from_slice(data);
-        if self.unstored.len() < BLOCK_BYTES {
+
+        self.buffer.extend_from_slice(data);
+        if self.buffer.len() < BLOCK_BYTES {
             return Ok(());
         }
+
         self.tracking.admit_growth()?;
-        let block = Bytes::from(std::mem::take(&mut self.unstored));
+        let block = Bytes::from(std::mem::take(&mut self.buffer));
         let blobs = self.tracking.cell.blobs.clone();
-        let stored = tokio::task::spawn_blocking(move || {
+        let store_task = blocking(move || {
             let (chunks, rest) = cut_leading_chunks(&block);
             let parts: Vec<ChunkRef> = chunks.iter().map(Chunk::reference).collect();
             blobs.put(chunks).map(|()| (parts, rest))
         });
-        let (parts, rest) = stored.await??;
-        self.stored.extend(parts);
-        self.unstored = rest;
+
+        let (parts, rest) = store_task.await??;
+        self.stored_chunks.extend(parts);
+        self.buffer = rest;
         Ok(())
     }
 
     /// Commits the file.
     pub async fn finish(self) -> Result<(), TrackingError> {
-        let Self { tracking, owner, path, mut stored, unstored, received_bytes, guard, _permit } =
-            self;
-        let rest = tokio::task::spawn_blocking(move || cut_bytes(unstored.into())).await?;
-        stored.extend(rest.iter().map(Chunk::reference));
-        if stored.iter().map(|part| u64::from(part.len)).sum::<u64>() != received_bytes {
-            let why = "part of the artifact was not stored; upload it again";
-            return Err(TrackingError::Unavailable(why.to_owned()));
+        let Self {
+            tracking,
+            owner,
+            path,
+            mut stored_chunks,
+            buffer,
+            received_bytes,
+            guard,
+            _permit,
+        } = self;
+        let last_chunks = blocking(move || cut_bytes(buffer.into())).await?;
+        stored_chunks.extend(last_chunks.iter().map(Chunk::reference));
+        if stored_chunks.iter().map(|part| u64::from(part.len)).sum::<u64>() != received_bytes {
+            let message = "part of the artifact was not stored; upload it again";
+            return Err(TrackingError::Unavailable(message.to_owned()));
         }
+
         tracking
             .amend(move |draft| {
                 draft.keep_until_committed(guard);
-                draft.tree.put_file(&owner.writable(&draft.data, &path)?, &stored, rest)
+                draft.tree.put_file(
+                    &owner.writable(&draft.data, &path)?,
+                    &stored_chunks,
+                    last_chunks,
+                )
             })
             .await
     }
@@ -103,11 +121,12 @@ impl ArtifactUpload {
 /// Cuts `block` where cutting the whole file would, so that equal files have equal digests. Also
 /// returns the rest, which is too large to be mistaken for a small file of one chunk.
 fn cut_leading_chunks(block: &Bytes) -> (Vec<Chunk>, Vec<u8>) {
-    let (mut chunks, mut rest) = (cut_bytes(block.clone()), 0);
-    while rest <= WHOLE_BYTES_MAX
+    let mut chunks = cut_bytes(block.clone());
+    let mut rest_bytes = 0;
+    while rest_bytes <= WHOLE_BYTES_MAX
         && let Some(last) = chunks.pop()
     {
-        rest += last.data.len();
+        rest_bytes += last.data.len();
     }
-    (chunks, block[block.len() - rest..].to_vec())
+    (chunks, block[block.len() - rest_bytes..].to_vec())
 }

@@ -28,13 +28,14 @@ impl PointBuffer {
         metrics: &[LoggedMetric],
     ) -> Result<Self, TrackingError> {
         let run = data.active_run(run_id)?;
+
         let mut buffer = Self { count: metrics.len(), ..Self::default() };
         for metric in metrics {
             // All NaNs are the same point.
             let value = if metric.point.value.is_nan() { f64::NAN } else { metric.point.value };
             let point = MetricPoint { value, ..metric.point };
-            let own = buffer.runs.entry(run_id.to_owned()).or_default();
-            own.entry(metric.key.clone()).or_default().push(point);
+            let run_points = buffer.runs.entry(run_id.to_owned()).or_default();
+            run_points.entry(metric.key.clone()).or_default().push(point);
             if let Some(model_id) = metric.model_id.as_ref().filter(|id| !id.is_empty()) {
                 let LoggedMetric { key, dataset_name, dataset_digest, .. } = metric.clone();
                 let run_id = run_id.to_owned();
@@ -42,18 +43,23 @@ impl PointBuffer {
                 ModelMetric::record(buffer.models.entry(model_id.clone()).or_default(), &metric);
             }
         }
+
         let keys = buffer.runs.values().flat_map(BTreeMap::keys);
-        let new = keys.filter(|key| !run.metrics.contains_key(*key)).count();
-        if new > 0 {
+        let new_names = keys.filter(|key| !run.metrics.contains_key(*key)).count();
+        if new_names > 0 {
             data.check_has_room()?;
-            limits::check_names("a run", "metric names", run.metrics.len() + new)?;
+            limits::check_names("a run", "metric names", run.metrics.len() + new_names)?;
         }
+
         for (id, metrics) in &buffer.models {
-            let known = &data.model(id)?.metrics;
-            let new = metrics.iter().filter(|it| ModelMetric::find(known, it).is_err()).count();
-            if new > 0 {
+            let model_metrics = &data.model(id)?.metrics;
+            let new_names = metrics
+                .iter()
+                .filter(|metric| ModelMetric::find(model_metrics, metric).is_err())
+                .count();
+            if new_names > 0 {
                 data.check_has_room()?;
-                limits::check_names("a logged model", "metrics", known.len() + new)?;
+                limits::check_names("a logged model", "metrics", model_metrics.len() + new_names)?;
             }
         }
         Ok(buffer)
@@ -62,14 +68,14 @@ impl PointBuffer {
     pub(super) fn merge(&mut self, other: Self) {
         self.count += other.count;
         for (run_id, metrics) in other.runs {
-            let own = self.runs.entry(run_id).or_default();
+            let run_points = self.runs.entry(run_id).or_default();
             metrics
                 .into_iter()
-                .for_each(|(key, points)| own.entry(key).or_default().extend(points));
+                .for_each(|(key, points)| run_points.entry(key).or_default().extend(points));
         }
         for (model_id, metrics) in other.models {
-            let own = self.models.entry(model_id).or_default();
-            metrics.iter().for_each(|metric| ModelMetric::record(own, metric));
+            let model_metrics = self.models.entry(model_id).or_default();
+            metrics.iter().for_each(|metric| ModelMetric::record(model_metrics, metric));
         }
     }
 
@@ -84,9 +90,9 @@ impl PointBuffer {
     }
 
     pub(crate) fn points_of(&self, run_id: &str, keys: &BTreeSet<String>) -> PointsByMetric {
-        let own = self.runs.get(run_id).into_iter().flatten();
-        let wanted = own.filter(|(key, _)| keys.contains(*key));
-        wanted.map(|(key, points)| (key.clone(), points.clone())).collect()
+        let run_points = self.runs.get(run_id).into_iter().flatten();
+        let selected_points = run_points.filter(|(key, _)| keys.contains(*key));
+        selected_points.map(|(key, points)| (key.clone(), points.clone())).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use runyard_transport::task;
+use runyard_transport::task::{self, blocking};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::{BufferingSwitch, CommitDraft, PointBuffer};
@@ -22,7 +22,7 @@ pub(crate) struct ProjectCell {
     pub(crate) blobs: ProjectBlobs,
     pub(crate) host: Arc<dyn TrackingHost>,
     pub(super) switch: Arc<BufferingSwitch>,
-    uploads: Arc<Semaphore>,
+    upload_permits: Arc<Semaphore>,
     /// Exactly what the committed root holds. The lock serializes loads and commits.
     pub(super) committed: tokio::sync::Mutex<Option<TrackingSnapshot>>,
     state: Mutex<CellState>,
@@ -63,8 +63,15 @@ impl ProjectCell {
         host: Arc<dyn TrackingHost>,
         switch: Arc<BufferingSwitch>,
     ) -> Self {
-        let uploads = Arc::new(Semaphore::new(limits::UPLOADS_MAX));
-        Self { blobs, host, switch, uploads, committed: None.into(), state: Mutex::default() }
+        let upload_permits = Arc::new(Semaphore::new(limits::UPLOADS_MAX));
+        Self {
+            blobs,
+            host,
+            switch,
+            upload_permits,
+            committed: None.into(),
+            state: Mutex::default(),
+        }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, CellState> {
@@ -76,9 +83,9 @@ impl ProjectCell {
     }
 
     pub(crate) fn upload_permit(&self) -> Result<OwnedSemaphorePermit, TrackingError> {
-        Arc::clone(&self.uploads).try_acquire_owned().map_err(|_| {
-            let most = limits::UPLOADS_MAX;
-            TrackingError::Busy(format!("{most} artifacts are being uploaded already; try again"))
+        Arc::clone(&self.upload_permits).try_acquire_owned().map_err(|_| {
+            let limit = limits::UPLOADS_MAX;
+            TrackingError::Busy(format!("{limit} artifacts are being uploaded already; try again"))
         })
     }
 
@@ -94,10 +101,11 @@ impl ProjectCell {
     ) -> Result<bool, TrackingError> {
         self.with_current(|visible, state| {
             let points = PointBuffer::checked(visible, run_id, metrics)?;
-            let buffered = state.pending.count + state.flushing.count + points.count;
-            if buffered > limits::BUFFERED_POINTS_MAX || !self.switch.is_on() {
+            let buffered_count = state.pending.count + state.flushing.count + points.count;
+            if buffered_count > limits::BUFFERED_POINTS_MAX || !self.switch.is_on() {
                 return Ok(false);
             }
+
             points.apply_to(visible);
             state.pending.merge(points);
             self.start_timer(state);
@@ -118,23 +126,26 @@ impl ProjectCell {
     ) -> Result<T, TrackingError> {
         let read = Arc::new(read);
         for _ in 0..READ_TRIES {
-            let (data, buffered) = self
+            let (data, buffered_points) = self
                 .with_current(|visible, state| {
                     Ok((visible.clone(), [collect(&state.flushing), collect(&state.pending)]))
                 })
                 .await?;
-            let (root, blobs, read) = (data.root(), self.blobs.clone(), Arc::clone(&read));
-            match tokio::task::spawn_blocking(move || read(&blobs, &data, buffered)).await? {
+
+            let root = data.root();
+            let blobs = self.blobs.clone();
+            let read = Arc::clone(&read);
+            match blocking(move || read(&blobs, &data, buffered_points)).await? {
                 // Collection may have deleted chunks that only the earlier root had.
-                Err(TrackingError::Internal(why))
+                Err(TrackingError::Internal(message))
                     if root != self.host.root(&self.blobs.project) =>
                 {
-                    tracing::debug!(%why, "failed to read a replaced tracking root; will retry");
+                    tracing::debug!(why = %message, "failed to read a replaced tracking root; will retry");
                 }
                 result => return result,
             }
         }
-        Err(keeps_changing())
+        Err(changed_during_read())
     }
 
     /// Applies `change` in the next commit, and returns its result once that has succeeded.
@@ -142,20 +153,23 @@ impl ProjectCell {
         self: &Arc<Self>,
         change: impl FnOnce(&mut CommitDraft) -> Result<T, TrackingError> + Send + 'static,
     ) -> Result<T, TrackingError> {
-        let ((send_result, result), (committed, commit)) = (oneshot::channel(), oneshot::channel());
+        let (result_tx, result_rx) = oneshot::channel();
+        let (commit_tx, commit_rx) = oneshot::channel();
         let apply = Box::new(move |draft: &mut CommitDraft| {
-            let before = draft.data.clone();
+            let old_data = draft.data.clone();
             let result = change(draft);
             if result.is_err() {
-                draft.data = before;
+                draft.data = old_data;
             }
-            drop(send_result.send(result));
+            drop(result_tx.send(result));
         });
-        self.enqueue(QueuedWrite { apply, committed })?;
-        let stopped = |_| TrackingError::Unavailable("the coordinator is stopping".to_owned());
+        self.enqueue(QueuedWrite { apply, committed: commit_tx })?;
+
+        let stopping_error =
+            |_| TrackingError::Unavailable("the coordinator is stopping".to_owned());
         // Even an error waits for the commit, because another write of the group may have caused it.
-        commit.await.map_err(stopped)??;
-        result.await.map_err(stopped)?
+        commit_rx.await.map_err(stopping_error)??;
+        result_rx.await.map_err(stopping_error)?
     }
 
     fn enqueue(self: &Arc<Self>, write: QueuedWrite) -> Result<(), TrackingError> {
@@ -166,6 +180,7 @@ impl ProjectCell {
                 limits::QUEUED_WRITES_MAX
             )));
         }
+
         state.queue.push(write);
         if !std::mem::replace(&mut state.has_committer, true) {
             drop(task::spawn("tracking-commit", Arc::clone(self).commit_queued()));
@@ -173,15 +188,16 @@ impl ProjectCell {
         Ok(())
     }
 
-    /// Runs `use_it` under the lock, once `visible` is up to date.
+    /// Runs `action` under the lock, once `visible` is up to date.
     async fn with_current<T>(
         self: &Arc<Self>,
-        use_it: impl Fn(&mut TrackingSnapshot, &mut CellState) -> Result<T, TrackingError>,
+        action: impl Fn(&mut TrackingSnapshot, &mut CellState) -> Result<T, TrackingError>,
     ) -> Result<T, TrackingError> {
         for _ in 0..READ_TRIES {
-            if let Some(result) = self.if_current(&use_it) {
+            if let Some(result) = self.if_current(&action) {
                 return result;
             }
+
             // A load continues if this request is cancelled, so that its retry finds it done.
             let cell = Arc::clone(self);
             let load = async move {
@@ -190,28 +206,31 @@ impl ProjectCell {
             };
             task::spawn("tracking-load", load).await??;
         }
-        Err(keeps_changing())
+        Err(changed_during_read())
     }
 
     pub(super) fn if_current<T>(
         self: &Arc<Self>,
-        use_it: impl FnOnce(&mut TrackingSnapshot, &mut CellState) -> T,
+        action: impl FnOnce(&mut TrackingSnapshot, &mut CellState) -> T,
     ) -> Option<T> {
         let mut state = self.state();
         let root = state.visible.as_ref()?.root();
         if !state.is_proposing && root != self.host.root(&self.blobs.project) {
             return None;
         }
-        let (mut visible, index) = (state.visible.take()?, Some(self.host.state_index()));
+
+        let mut visible = state.visible.take()?;
+        let index = Some(self.host.state_index());
         if std::mem::replace(&mut state.checked_index, index) != index {
             state.has_uncommitted_ends |= visible.end_abandoned_runs(&*self.host);
         }
-        let result = use_it(&mut visible, &mut state);
+
+        let result = action(&mut visible, &mut state);
         state.visible = Some(visible);
         Some(result)
     }
 }
 
-fn keeps_changing() -> TrackingError {
+fn changed_during_read() -> TrackingError {
     TrackingError::Unavailable("the tracking data changed while it was read; try again".to_owned())
 }

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use runyard_transport::task;
+use runyard_transport::task::{self, blocking};
 
 use super::cell::{CellState, ProjectCell};
 use super::{CommitDraft, PointBuffer};
@@ -19,11 +19,12 @@ type DraftChange = Box<dyn FnOnce(&mut CommitDraft) + Send>;
 impl ProjectCell {
     /// Commits the buffered points, if there are any.
     pub(crate) async fn flush(self: &Arc<Self>) {
-        let (points, has_ends) = {
+        let (points, has_uncommitted_ends) = {
             let state = self.state();
             (state.pending.count + state.flushing.count, state.has_uncommitted_ends)
         };
-        if (points > 0 || has_ends)
+
+        if (points > 0 || has_uncommitted_ends)
             && let Err(error) = self.write(|_| Ok(())).await
             && points > 0
         {
@@ -50,12 +51,13 @@ impl ProjectCell {
             if writes.is_empty() {
                 return;
             }
+
             // The client of a cancelled write may have sent newer ones since.
             let writes = writes.into_iter().filter(|write| !write.committed.is_closed());
-            let (changes, waiting): (Vec<_>, Vec<_>) =
+            let (changes, writers): (Vec<_>, Vec<_>) =
                 writes.map(|write| (write.apply, write.committed)).unzip();
             let result = self.commit(&mut committed, changes).await;
-            waiting.into_iter().for_each(|writer| drop(writer.send(result.clone())));
+            writers.into_iter().for_each(|writer| drop(writer.send(result.clone())));
         }
     }
 
@@ -71,20 +73,22 @@ impl ProjectCell {
             Arc::clone(&state.flushing)
         };
         let result = self.store_and_propose(base, points, changes).await;
+
         let mut state = self.state();
         state.is_proposing = false;
         let points = std::mem::take(&mut state.flushing);
         match result {
             Ok(data) => {
-                self.show(&mut state, data.clone());
+                self.publish(&mut state, data.clone());
                 *committed = Some(data);
                 Ok(())
             }
             // The proposal may still commit. The root then differs from memory, which is loaded
             // again, and the points that were stored twice are read once.
             Err(error) => {
-                let newer = std::mem::replace(&mut state.pending, Arc::unwrap_or_clone(points));
-                state.pending.merge(newer);
+                let newer_points =
+                    std::mem::replace(&mut state.pending, Arc::unwrap_or_clone(points));
+                state.pending.merge(newer_points);
                 Err(error)
             }
         }
@@ -96,18 +100,20 @@ impl ProjectCell {
         points: Arc<PointBuffer>,
         changes: Vec<DraftChange>,
     ) -> Result<TrackingSnapshot, TrackingError> {
-        let (from, host) = (base.root(), Arc::clone(&self.host));
+        let old_root = base.root();
+        let host = Arc::clone(&self.host);
         let mut draft = CommitDraft::new(&self.blobs, base);
-        let stored = tokio::task::spawn_blocking(move || {
+        let store_task = blocking(move || {
             draft.add_points(PointBuffer::clone(&points));
             draft.data.end_abandoned_runs(&*host);
             changes.into_iter().for_each(|change| change(&mut draft));
             draft.store()
         });
-        let (data, _guards) = stored.await??;
-        if let Some(to) = data.root().filter(|to| Some(*to) != from) {
+        let (data, _guards) = store_task.await??;
+
+        if let Some(new_root) = data.root().filter(|new_root| Some(*new_root) != old_root) {
             self.state().is_proposing = true;
-            self.host.commit(&self.blobs.project, from, to).await?;
+            self.host.commit(&self.blobs.project, old_root, new_root).await?;
         }
         Ok(data)
     }
@@ -123,17 +129,20 @@ impl ProjectCell {
         {
             return Ok(data.clone());
         }
-        let (blobs, most) = (self.blobs.clone(), self.host.memory_bytes_max());
-        let data = tokio::task::spawn_blocking(move || TrackingSnapshot::load(&blobs, root, most))
-            .await??;
-        self.show(&mut self.state(), data.clone());
+
+        let blobs = self.blobs.clone();
+        let memory_bytes_max = self.host.memory_bytes_max();
+        let data =
+            blocking(move || TrackingSnapshot::load(&blobs, root, memory_bytes_max)).await??;
+        self.publish(&mut self.state(), data.clone());
         Ok(committed.insert(data).clone())
     }
 
     /// Makes committed data visible.
-    fn show(self: &Arc<Self>, state: &mut CellState, mut data: TrackingSnapshot) {
+    fn publish(self: &Arc<Self>, state: &mut CellState, mut data: TrackingSnapshot) {
         state.pending.apply_to(&mut data);
-        (state.checked_index, state.has_uncommitted_ends) = (None, false);
+        state.checked_index = None;
+        state.has_uncommitted_ends = false;
         if data.has_runs_in_attempts() {
             self.start_timer(state);
         }
@@ -147,8 +156,11 @@ async fn flush_regularly(cell: Weak<ProjectCell>) {
     loop {
         tokio::time::sleep(FLUSH_INTERVAL).await;
         let Some(cell) = cell.upgrade().filter(|cell| !cell.switch.is_closed()) else { return };
+
+        // Bringing the snapshot up to date ends the runs whose attempts have ended.
         cell.if_current(|_, _| ());
         cell.flush().await;
+
         let mut state = cell.state();
         state.has_timer = state.pending.count + state.flushing.count > 0
             || state.visible.as_ref().is_some_and(TrackingSnapshot::has_runs_in_attempts);

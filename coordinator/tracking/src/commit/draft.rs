@@ -44,6 +44,7 @@ impl CommitDraft {
         let dirs = run_dirs.chain(models.iter().map(|id| self.data.model_dir(id)));
         let dirs = dirs.collect::<Result<Vec<_>, _>>()?;
         self.tree.remove(&dirs)?;
+
         runs.iter().for_each(|id| self.data.remove_run(id));
         models.iter().for_each(|id| self.data.remove_model(id));
         Ok(())
@@ -60,9 +61,10 @@ impl CommitDraft {
                 Err(error @ TrackingError::Internal(_)) => {
                     tracing::error!(%run_id, %error, "dropped the points of a damaged MLflow run");
                 }
-                other => other?,
+                result => result?,
             }
         }
+
         data.save(tree)?;
         Ok((data, guards))
     }

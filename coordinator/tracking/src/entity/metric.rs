@@ -25,8 +25,9 @@ impl MetricPoint {
 
     /// Orders by step, time and value. Only exact duplicates are equal.
     pub fn cmp_by_step(&self, other: &Self) -> Ordering {
-        let by_place = (self.step, self.timestamp_ms).cmp(&(other.step, other.timestamp_ms));
-        by_place.then_with(|| self.value.total_cmp(&other.value))
+        let by_step_and_time =
+            (self.step, self.timestamp_ms).cmp(&(other.step, other.timestamp_ms));
+        by_step_and_time.then_with(|| self.value.total_cmp(&other.value))
     }
 
     /// Orders by time, step and value, as MLflow's metric history does.

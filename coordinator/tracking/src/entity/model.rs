@@ -45,17 +45,19 @@ pub struct ModelMetric {
 }
 
 impl ModelMetric {
-    /// Returns where the series of `metric` is in the sorted list `all`, or where it belongs.
-    pub(crate) fn find(all: &[Self], metric: &Self) -> Result<usize, usize> {
-        all.binary_search_by(|known| known.series().cmp(&metric.series()))
+    /// Returns where the series of `metric` is in the sorted list `metrics`, or where it belongs.
+    pub(crate) fn find(metrics: &[Self], metric: &Self) -> Result<usize, usize> {
+        metrics.binary_search_by(|entry| entry.series().cmp(&metric.series()))
     }
 
-    /// Updates the last value of the series of `metric` in the sorted list `all`.
-    pub(crate) fn record(all: &mut Vec<Self>, metric: &Self) {
-        match Self::find(all, metric) {
-            Ok(at) if metric.point.supersedes(&all[at].point) => all[at].point = metric.point,
+    /// Updates the last value of the series of `metric` in the sorted list `metrics`.
+    pub(crate) fn record(metrics: &mut Vec<Self>, metric: &Self) {
+        match Self::find(metrics, metric) {
+            Ok(index) if metric.point.supersedes(&metrics[index].point) => {
+                metrics[index].point = metric.point
+            }
             Ok(_) => {}
-            Err(at) => all.insert(at, metric.clone()),
+            Err(index) => metrics.insert(index, metric.clone()),
         }
     }
 
@@ -84,6 +86,8 @@ impl LoggedModelStatus {
 
     /// Parses the result of [`Self::as_str`].
     pub fn parse(text: &str) -> Option<Self> {
-        [Self::Pending, Self::Ready, Self::UploadFailed].into_iter().find(|it| it.as_str() == text)
+        [Self::Pending, Self::Ready, Self::UploadFailed]
+            .into_iter()
+            .find(|status| status.as_str() == text)
     }
 }

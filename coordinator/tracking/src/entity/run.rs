@@ -116,8 +116,8 @@ impl TrackedRunStatus {
 
     /// Parses the result of [`Self::as_str`].
     pub fn parse(text: &str) -> Option<Self> {
-        let all = [Self::Running, Self::Scheduled, Self::Finished, Self::Failed, Self::Killed];
-        all.into_iter().find(|status| status.as_str() == text)
+        let statuses = [Self::Running, Self::Scheduled, Self::Finished, Self::Failed, Self::Killed];
+        statuses.into_iter().find(|status| status.as_str() == text)
     }
 }
 

@@ -69,17 +69,17 @@ impl TrackingSnapshot {
     /// Updates a metric's last value, unless the run has been purged.
     pub(crate) fn record_points(&mut self, run_id: &str, key: &str, points: &[MetricPoint]) {
         self.runs.update(run_id, |run| {
-            let known = run.metrics.len();
+            let old_count = run.metrics.len();
             points.iter().for_each(|point| run.record_point(key, *point));
-            (run.metrics.len() - known) * METRIC_BYTES
+            (run.metrics.len() - old_count) * METRIC_BYTES
         });
     }
 
     pub(crate) fn record_model_metric(&mut self, model_id: &str, metric: &ModelMetric) {
         self.models.update(model_id, |model| {
-            let known = model.metrics.len();
+            let old_count = model.metrics.len();
             ModelMetric::record(&mut model.metrics, metric);
-            (model.metrics.len() - known) * METRIC_BYTES
+            (model.metrics.len() - old_count) * METRIC_BYTES
         });
     }
 
@@ -106,11 +106,11 @@ impl TrackingSnapshot {
 
     /// Ends the runs whose attempts have ended, and returns whether there were any.
     pub(crate) fn end_abandoned_runs(&mut self, host: &dyn TrackingHost) -> bool {
-        let running = self.runs_in_attempts.iter().filter_map(|id| self.runs.get(id));
-        let ended = running.filter_map(|run| {
+        let running_runs = self.runs_in_attempts.iter().filter_map(|id| self.runs.get(id));
+        let ended_runs = running_runs.filter_map(|run| {
             let end = host.attempt_end(run.running_in.as_ref()?)?;
-            let last_point = || run.metrics.values().map(|point| point.timestamp_ms).max();
-            let end_ms = end.at_ms.or_else(last_point).max(Some(run.start_ms));
+            let last_point_ms = || run.metrics.values().map(|point| point.timestamp_ms).max();
+            let end_ms = end.at_ms.or_else(last_point_ms).max(Some(run.start_ms));
             Some(TrackedRun {
                 status: end.status,
                 end_ms,
@@ -118,11 +118,12 @@ impl TrackingSnapshot {
                 ..TrackedRun::clone(run)
             })
         });
-        let ended: Vec<TrackedRun> = ended.collect();
-        let any = !ended.is_empty();
-        for run in ended {
+        let ended_runs: Vec<TrackedRun> = ended_runs.collect();
+
+        let has_ended_runs = !ended_runs.is_empty();
+        for run in ended_runs {
             self.put_run(run);
         }
-        any
+        has_ended_runs
     }
 }

@@ -35,7 +35,7 @@ impl TrackingSnapshot {
     }
 
     pub fn run(&self, id: &str) -> Result<&Arc<TrackedRun>, TrackingError> {
-        self.runs.get(id).ok_or_else(|| no_run(id))
+        self.runs.get(id).ok_or_else(|| run_not_found(id))
     }
 
     pub fn active_run(&self, id: &str) -> Result<&Arc<TrackedRun>, TrackingError> {
@@ -50,8 +50,10 @@ impl TrackingSnapshot {
 
     /// Returns the active runs that a pipeline run's tasks created, nested ones too, oldest first.
     pub fn active_runs_of_pipeline_run(&self, run: &RunName) -> Vec<&Arc<TrackedRun>> {
-        let from = self.runs_by_pipeline_run.range((run.clone(), String::new())..);
-        self.active_by_age(from.take_while(|(own, _)| own == run).map(|(_, id)| id))
+        let index_entries = self.runs_by_pipeline_run.range((run.clone(), String::new())..);
+        self.active_by_age(
+            index_entries.take_while(|(pipeline_run, _)| pipeline_run == run).map(|(_, id)| id),
+        )
     }
 
     /// Returns the active runs that a task's attempts created, nested ones too, oldest first.
@@ -64,8 +66,8 @@ impl TrackingSnapshot {
 
     /// Returns the active runs that are nested directly in the run `id`, oldest first.
     pub fn active_children(&self, id: &str) -> Vec<&Arc<TrackedRun>> {
-        let from = self.runs_by_parent.range((id.to_owned(), String::new())..);
-        self.active_by_age(from.take_while(|(parent, _)| parent == id).map(|(_, id)| id))
+        let index_entries = self.runs_by_parent.range((id.to_owned(), String::new())..);
+        self.active_by_age(index_entries.take_while(|(parent, _)| parent == id).map(|(_, id)| id))
     }
 
     fn active_by_age<'a>(&self, ids: impl Iterator<Item = &'a String>) -> Vec<&Arc<TrackedRun>> {
@@ -76,12 +78,12 @@ impl TrackingSnapshot {
     }
 
     pub fn model(&self, id: &str) -> Result<&Arc<LoggedModel>, TrackingError> {
-        self.models.get(id).ok_or_else(|| no_model(id))
+        self.models.get(id).ok_or_else(|| model_not_found(id))
     }
 
     /// Returns a logged model. As in MLflow, a deleted one is not found.
     pub fn active_model(&self, id: &str) -> Result<&Arc<LoggedModel>, TrackingError> {
-        self.models.get(id).filter(|model| !model.is_deleted()).ok_or_else(|| no_model(id))
+        self.models.get(id).filter(|model| !model.is_deleted()).ok_or_else(|| model_not_found(id))
     }
 
     pub fn models(&self) -> impl Iterator<Item = &Arc<LoggedModel>> {
@@ -94,8 +96,11 @@ impl TrackingSnapshot {
 
     /// Returns the documents whose names start with `prefix`, ordered by name.
     pub fn documents<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, Value)> {
-        let all = self.documents.values().filter(move |document| document.name.starts_with(prefix));
-        all.filter_map(|it| Some((it.name.as_str(), serde_json::from_str(&it.json).ok()?)))
+        let documents =
+            self.documents.values().filter(move |document| document.name.starts_with(prefix));
+        documents.filter_map(|document| {
+            Some((document.name.as_str(), serde_json::from_str(&document.json).ok()?))
+        })
     }
 
     pub(crate) fn root(&self) -> Option<Digest> {
@@ -104,25 +109,25 @@ impl TrackingSnapshot {
 
     /// Returns the directory with a run's points and artifacts.
     pub(crate) fn run_dir(&self, id: &str) -> Result<TreePath, TrackingError> {
-        self.runs.dir_of(id).ok_or_else(|| no_run(id))
+        self.runs.dir_of(id).ok_or_else(|| run_not_found(id))
     }
 
     /// Returns the directory with a logged model's artifacts.
     pub(crate) fn model_dir(&self, id: &str) -> Result<TreePath, TrackingError> {
-        self.models.dir_of(id).ok_or_else(|| no_model(id))
+        self.models.dir_of(id).ok_or_else(|| model_not_found(id))
     }
 }
 
-fn no_run(id: &str) -> TrackingError {
+fn run_not_found(id: &str) -> TrackingError {
     TrackingError::NotFound(format!("Run with id={} not found", shown(id)))
 }
 
-fn no_model(id: &str) -> TrackingError {
+fn model_not_found(id: &str) -> TrackingError {
     TrackingError::NotFound(format!("Logged model with ID '{}' not found.", shown(id)))
 }
 
-fn not_active(what: &str, id: &str) -> TrackingError {
+fn not_active(entity_kind: &str, id: &str) -> TrackingError {
     TrackingError::Invalid(format!(
-        "The {what} {id} must be in the 'active' state. Current state is deleted."
+        "The {entity_kind} {id} must be in the 'active' state. Current state is deleted."
     ))
 }

@@ -35,14 +35,16 @@ impl TrackingSnapshot {
         let mut data = root.map_or_else(|| Ok(Self::default()), |root| Self::read(blobs, root))?;
         data.memory_bytes_max = memory_bytes_max;
         if data.experiments.get(Experiment::DEFAULT_ID).is_none() {
-            let default = Experiment::new(Experiment::DEFAULT_ID.into(), "Default".into(), 0);
-            data.experiments.insert(0, Arc::new(default));
+            let default_experiment =
+                Experiment::new(Experiment::DEFAULT_ID.into(), "Default".into(), 0);
+            data.experiments.insert(0, Arc::new(default_experiment));
         }
-        let unindexed = data.clone();
-        for experiment in unindexed.experiments() {
+
+        let loaded_data = data.clone();
+        for experiment in loaded_data.experiments() {
             data.experiments_by_name.insert_mut(experiment.name.clone(), Arc::clone(experiment));
         }
-        unindexed.runs().for_each(|run| data.index_run(run));
+        loaded_data.runs().for_each(|run| data.index_run(run));
         Ok(data)
     }
 
@@ -57,6 +59,7 @@ impl TrackingSnapshot {
                 header.format
             )));
         }
+
         Ok(Self {
             root: Some(root),
             last_experiment_id: header.last_experiment_id,
@@ -70,16 +73,17 @@ impl TrackingSnapshot {
 
     /// Writes the changes to `tree`, stores that, and takes its root. Blocks.
     pub(crate) fn save(&mut self, mut tree: TreeEditor) -> Result<(), TrackingError> {
-        let changed = [
+        let tables_changed = [
             self.experiments.save(&mut tree)?,
             self.runs.save(&mut tree)?,
             self.models.save(&mut tree)?,
             self.documents.save(&mut tree)?,
         ];
-        if changed.contains(&true) {
+        if tables_changed.contains(&true) {
             let header = TreeHeader { format: FORMAT, last_experiment_id: self.last_experiment_id };
             tree.put_bytes(&header_path(), compress_record(&header)?)?;
         }
+
         self.root = tree.store()?;
         Ok(())
     }

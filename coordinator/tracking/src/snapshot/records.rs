@@ -61,7 +61,7 @@ impl StoredRecord for LoggedModel {
     }
 
     fn memory_bytes(&self) -> usize {
-        let metrics = self.metrics.len() * METRIC_BYTES;
-        RECORD_BYTES + map_bytes(&self.params) + map_bytes(&self.tags) + metrics
+        let metric_bytes = self.metrics.len() * METRIC_BYTES;
+        RECORD_BYTES + map_bytes(&self.params) + map_bytes(&self.tags) + metric_bytes
     }
 }

@@ -33,7 +33,7 @@ pub(super) trait StoredRecord: Clone + Serialize + DeserializeOwned + Send + Syn
 pub(super) struct RecordTable<V> {
     records: RedBlackTreeMapSync<String, (u32, Arc<V>)>,
     /// The keys, by page.
-    members: RedBlackTreeSetSync<(u32, String)>,
+    keys_by_page: RedBlackTreeSetSync<(u32, String)>,
     changed_pages: RedBlackTreeSetSync<u32>,
     /// The sum of the records' `memory_bytes`.
     pub(super) bytes: usize,
@@ -43,7 +43,7 @@ impl<V> Default for RecordTable<V> {
     fn default() -> Self {
         Self {
             records: RedBlackTreeMapSync::new_sync(),
-            members: RedBlackTreeSetSync::new_sync(),
+            keys_by_page: RedBlackTreeSetSync::new_sync(),
             changed_pages: RedBlackTreeSetSync::new_sync(),
             bytes: 0,
         }
@@ -65,7 +65,7 @@ impl<V: StoredRecord> RecordTable<V> {
     }
 
     pub(super) fn put(&mut self, record: Arc<V>) {
-        let page = self.records.get(record.key()).map_or_else(|| self.open_page(), |known| known.0);
+        let page = self.page_of(record.key()).unwrap_or_else(|| self.page_for_new_record());
         self.changed_pages.insert_mut(page);
         self.insert(page, record);
     }
@@ -79,32 +79,36 @@ impl<V: StoredRecord> RecordTable<V> {
     }
 
     pub(super) fn remove(&mut self, key: &str) {
-        let Some(page) = self.records.get(key).map(|known| known.0) else { return };
+        let Some(page) = self.page_of(key) else { return };
         self.bytes -= self.bytes_of(key);
         self.records.remove_mut(key);
-        self.members.remove_mut(&(page, key.to_owned()));
+        self.keys_by_page.remove_mut(&(page, key.to_owned()));
         self.changed_pages.insert_mut(page);
     }
 
     /// Adds a record without marking its page as changed.
     pub(super) fn insert(&mut self, page: u32, record: Arc<V>) {
         self.bytes = self.bytes - self.bytes_of(record.key()) + record.memory_bytes();
-        self.members.insert_mut((page, record.key().to_owned()));
+        self.keys_by_page.insert_mut((page, record.key().to_owned()));
         self.records.insert_mut(record.key().to_owned(), (page, record));
+    }
+
+    fn page_of(&self, key: &str) -> Option<u32> {
+        self.records.get(key).map(|(page, _)| *page)
     }
 
     fn bytes_of(&self, key: &str) -> usize {
         self.get(key).map_or(0, |record| record.memory_bytes())
     }
 
-    fn open_page(&self) -> u32 {
-        let last = self.members.last().map_or(0, |(page, _)| *page);
+    fn page_for_new_record(&self) -> u32 {
+        let last = self.keys_by_page.last().map_or(0, |(page, _)| *page);
         last + u32::from(self.page_records(last).len() >= PAGE_RECORDS)
     }
 
     fn page_records(&self, page: u32) -> Vec<&Arc<V>> {
-        let members = self.members.range((page, String::new())..(page + 1, String::new()));
-        members.filter_map(|(_, key)| self.get(key)).collect()
+        let keys = self.keys_by_page.range((page, String::new())..(page + 1, String::new()));
+        keys.filter_map(|(_, key)| self.get(key)).collect()
     }
 
     fn page_path(page: u32, suffix: &str) -> TreePath {
@@ -115,30 +119,35 @@ impl<V: StoredRecord> RecordTable<V> {
 
     /// Writes the changed pages, and returns whether there were any.
     pub(super) fn save(&mut self, tree: &mut TreeEditor) -> Result<bool, TrackingError> {
-        let changed = std::mem::replace(&mut self.changed_pages, RedBlackTreeSetSync::new_sync());
-        for page in changed.iter() {
-            let (path, records) = (Self::page_path(*page, PAGE_SUFFIX), self.page_records(*page));
-            match records.is_empty() {
-                true => tree.remove(&[path])?,
-                false => tree.put_bytes(&path, compress_record(&records)?)?,
+        let changed_pages =
+            std::mem::replace(&mut self.changed_pages, RedBlackTreeSetSync::new_sync());
+        for page in changed_pages.iter() {
+            let path = Self::page_path(*page, PAGE_SUFFIX);
+            let records = self.page_records(*page);
+            if records.is_empty() {
+                tree.remove(&[path])?;
+            } else {
+                tree.put_bytes(&path, compress_record(&records)?)?;
             }
         }
-        Ok(!changed.is_empty())
+        Ok(!changed_pages.is_empty())
     }
 
     /// Reads all pages of the tree at `root`. Blocks.
     pub(super) fn load(blobs: &ProjectBlobs, root: Digest) -> Result<Self, TrackingError> {
         let pages = Self::list_pages(blobs, root)?;
-        let read = |pages: &[(u32, ContentRef)]| {
-            let read_one = |(page, content): &(u32, ContentRef)| {
+        let read_pages = |pages: &[(u32, ContentRef)]| {
+            let read_page = |(page, content): &(u32, ContentRef)| {
                 Ok((*page, decompress_record::<Vec<Arc<V>>>(&blobs.read_file(*content)?)?))
             };
-            pages.iter().map(read_one).collect::<Result<Vec<_>, TrackingError>>()
+            pages.iter().map(read_page).collect::<Result<Vec<_>, TrackingError>>()
         };
+
         let mut table = Self::default();
         std::thread::scope(|scope| {
-            let shares = pages.chunks(pages.len().div_ceil(LOAD_THREADS).max(8));
-            let readers: Vec<_> = shares.map(|share| scope.spawn(move || read(share))).collect();
+            let batches = pages.chunks(pages.len().div_ceil(LOAD_THREADS).max(8));
+            let readers: Vec<_> =
+                batches.map(|batch| scope.spawn(move || read_pages(batch))).collect();
             for reader in readers {
                 let pages = reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
                 for (page, records) in pages? {
@@ -154,18 +163,22 @@ impl<V: StoredRecord> RecordTable<V> {
         blobs: &ProjectBlobs,
         root: Digest,
     ) -> Result<Vec<(u32, ContentRef)>, TrackingError> {
-        let top = TreePath::default().join(V::DIR);
-        let Some(TreeItem::Dir(top)) = blobs.find(Some(root), &top)? else { return Ok(Vec::new()) };
-        let (mut pages, mut dirs) = (Vec::new(), vec![(top, 0)]);
+        let table_dir = TreePath::default().join(V::DIR);
+        let Some(TreeItem::Dir(table_dir)) = blobs.find(Some(root), &table_dir)? else {
+            return Ok(Vec::new());
+        };
+
+        let mut pages = Vec::new();
+        let mut dirs = vec![(table_dir, 0)];
         while let Some((node, depth)) = dirs.pop() {
             for entry in blobs.entries(node)?.iter() {
                 match entry.kind {
-                    DirEntryKind::Dir(below) if depth < 2 => dirs.push((below, depth + 1)),
+                    DirEntryKind::Dir(subdir) if depth < 2 => dirs.push((subdir, depth + 1)),
                     DirEntryKind::File { content, .. } => {
                         let page = entry.name.strip_suffix(PAGE_SUFFIX);
                         let page = page.and_then(|number| number.parse().ok());
-                        let unknown = || TrackingError::damaged("a page has an unknown name");
-                        pages.push((page.ok_or_else(unknown)?, content));
+                        let unknown_name = || TrackingError::damaged("a page has an unknown name");
+                        pages.push((page.ok_or_else(unknown_name)?, content));
                     }
                     DirEntryKind::Dir(_) | DirEntryKind::Link(_) => {}
                 }

@@ -58,9 +58,12 @@ impl CacheGenerations {
         if data.len() > CACHED_CHUNK_BYTES_MAX {
             return;
         }
+
         if self.young_bytes > GENERATION_BYTES {
-            (self.old, self.young_bytes) = (std::mem::take(&mut self.young), 0);
+            self.old = std::mem::take(&mut self.young);
+            self.young_bytes = 0;
         }
+
         self.young_bytes += data.len() + 128;
         // Copy the data, which may be a slice of a much larger buffer.
         self.young.insert(key, Bytes::copy_from_slice(data));
@@ -83,6 +86,7 @@ impl ChunkSource for ProjectBlobs {
         if let Some(data) = cached {
             return Ok(data);
         }
+
         let data = self.store.read_chunk(&self.project, id).map_err(|error| match error {
             // Only the writer knows the newest chunks.
             StoreError::NotFound(_) if !self.store.is_writer() => TrackingError::Unavailable(

@@ -37,25 +37,26 @@ impl TreeEditor {
         Self { blobs, root, chunks: Vec::new() }
     }
 
-    /// Creates or replaces the file that consists of `parts`. `unstored` holds those that the store
+    /// Creates or replaces the file that consists of `parts`. `new_chunks` holds those that the store
     /// may lack.
     pub(crate) fn put_file(
         &mut self,
         path: &TreePath,
         parts: &[ChunkRef],
-        mut unstored: Vec<Chunk>,
+        mut new_chunks: Vec<Chunk>,
     ) -> Result<(), TrackingError> {
-        let content = ContentRef::of(parts, &mut unstored)?;
-        let (name, dir) = path.0.split_last().ok_or_else(|| clash(""))?;
-        let dir = self.open(dir)?.ok_or_else(|| clash(name))?;
+        let content = ContentRef::of(parts, &mut new_chunks)?;
+        let (name, dir) = path.0.split_last().ok_or_else(|| path_conflict(""))?;
+        let dir = self.open(dir)?.ok_or_else(|| path_conflict(name))?;
         match dir.get(name) {
-            Some(entry) if entry.is_directory_with_files() => return Err(clash(name)),
-            None => check_has_room(dir)?,
+            Some(entry) if entry.is_directory_with_files() => return Err(path_conflict(name)),
+            None => check_entry_limit(dir)?,
             Some(_) => {}
         }
+
         let file = DirEntryKind::File { executable: false, content };
         dir.insert(name.clone(), EditedEntry::Stored(file));
-        self.chunks.extend(unstored);
+        self.chunks.extend(new_chunks);
         Ok(())
     }
 
@@ -71,10 +72,10 @@ impl TreeEditor {
 
     /// Removes files and directories, if they exist.
     pub(crate) fn remove(&mut self, paths: &[TreePath]) -> Result<(), TrackingError> {
-        let places = || paths.iter().filter_map(|path| path.0.split_last());
+        let names_and_parents = || paths.iter().filter_map(|path| path.0.split_last());
         // Only opening can fail, so open all parents first.
-        places().try_for_each(|(_, dir)| self.open(dir).map(drop))?;
-        for (name, dir) in places() {
+        names_and_parents().try_for_each(|(_, dir)| self.open(dir).map(drop))?;
+        for (name, dir) in names_and_parents() {
             if let Some(dir) = self.open(dir)? {
                 dir.remove(name);
             }
@@ -103,10 +104,10 @@ impl TreeEditor {
         for name in names {
             let Some(dir) = entry.open(&self.blobs)? else { return Ok(None) };
             if !dir.contains_key(name) {
-                check_has_room(dir)?;
+                check_entry_limit(dir)?;
             }
-            let empty = || EditedEntry::Open(OpenDirectory::new());
-            entry = dir.entry(name.clone()).or_insert_with(empty);
+            let empty_dir = || EditedEntry::Open(OpenDirectory::new());
+            entry = dir.entry(name.clone()).or_insert_with(empty_dir);
         }
         entry.open(&self.blobs)
     }
@@ -126,7 +127,8 @@ impl EditedEntry {
     fn open(&mut self, blobs: &ProjectBlobs) -> Result<Option<&mut OpenDirectory>, TrackingError> {
         if let Self::Stored(DirEntryKind::Dir(node)) = self {
             let entries = blobs.entries(*node)?;
-            let entries = entries.iter().cloned().map(|it| (it.name, Self::Stored(it.kind)));
+            let entries =
+                entries.iter().cloned().map(|entry| (entry.name, Self::Stored(entry.kind)));
             *self = Self::Open(entries.collect());
         }
         Ok(match self {
@@ -138,9 +140,9 @@ impl EditedEntry {
     fn is_directory_with_files(&self) -> bool {
         match self {
             Self::Stored(kind) => matches!(kind, DirEntryKind::Dir(_)),
-            Self::Open(dir) => {
-                dir.values().any(|it| matches!(it, Self::Stored(_)) || it.is_directory_with_files())
-            }
+            Self::Open(dir) => dir
+                .values()
+                .any(|entry| matches!(entry, Self::Stored(_)) || entry.is_directory_with_files()),
         }
     }
 
@@ -150,6 +152,7 @@ impl EditedEntry {
             Self::Stored(kind) => return Ok(Some(kind)),
             Self::Open(dir) => dir,
         };
+
         let mut entries = Vec::with_capacity(dir.len());
         for (name, entry) in dir {
             entries.extend(entry.encode(chunks)?.map(|kind| DirEntry { name, kind }));
@@ -161,7 +164,7 @@ impl EditedEntry {
     }
 }
 
-fn check_has_room(dir: &OpenDirectory) -> Result<(), TrackingError> {
+fn check_entry_limit(dir: &OpenDirectory) -> Result<(), TrackingError> {
     if dir.len() < limits::DIRECTORY_ENTRIES_MAX {
         return Ok(());
     }
@@ -171,7 +174,7 @@ fn check_has_room(dir: &OpenDirectory) -> Result<(), TrackingError> {
     )))
 }
 
-fn clash(name: &str) -> TrackingError {
+fn path_conflict(name: &str) -> TrackingError {
     TrackingError::Invalid(format!(
         "cannot store artifact '{}': part of its path would be both a file and a directory; choose \
          another path",

@@ -19,18 +19,21 @@ const POINT_BYTES: usize = 24;
 /// Points by the name of their metric.
 pub(crate) type PointsByMetric = BTreeMap<String, Vec<MetricPoint>>;
 
-pub(super) fn encode_points(all: &PointsByMetric) -> Result<Vec<u8>, TrackingError> {
+pub(super) fn encode_points(points_by_metric: &PointsByMetric) -> Result<Vec<u8>, TrackingError> {
     let mut compressor = zstd::bulk::Compressor::new(COMPRESSION_LEVEL).map_err(not_compressed)?;
-    let (mut index, mut blocks) = (Vec::new(), Vec::new());
-    for (key, points) in all {
+    let mut index = Vec::new();
+    let mut blocks = Vec::new();
+    for (key, points) in points_by_metric {
         let mut columns = Vec::with_capacity(points.len() * POINT_BYTES);
         push_deltas(&mut columns, points.iter().map(|point| point.step));
         push_deltas(&mut columns, points.iter().map(|point| point.timestamp_ms));
         points.iter().for_each(|point| columns.extend_from_slice(&point.value.to_le_bytes()));
+
         let block = compressor.compress(&columns).map_err(not_compressed)?;
         index.push((key, points.len(), block.len()));
         blocks.extend_from_slice(&block);
     }
+
     let index = compress_record(&index)?;
     Ok([&(index.len() as u32).to_le_bytes()[..], &index[..], &blocks[..]].concat())
 }
@@ -43,11 +46,11 @@ fn push_deltas(out: &mut Vec<u8>, values: impl Iterator<Item = i64>) {
     }
 }
 
-/// Appends the file's points of the metrics that are `wanted` to `out`.
+/// Appends the file's points of the metrics for which `is_selected` holds to `out`.
 pub(super) fn read_points(
     blobs: &ProjectBlobs,
     file: ContentRef,
-    wanted: impl Fn(&String) -> bool,
+    is_selected: impl Fn(&String) -> bool,
     out: &mut PointsByMetric,
 ) -> Result<(), TrackingError> {
     let truncated = || TrackingError::damaged("a file of points is truncated");
@@ -56,12 +59,13 @@ pub(super) fn read_points(
     let index_length = u64::from(u32::from_le_bytes(index_length));
     let index: Vec<(String, u32, u32)> =
         decompress_record(&reader.read(blobs, 4, index_length)?)?;
+
     let mut decompressor = zstd::bulk::Decompressor::new().map_err(not_compressed)?;
     let mut offset = 4 + index_length;
     for (key, count, length) in index {
-        if wanted(&key) {
-            let (block, bytes) =
-                (reader.read(blobs, offset, length.into())?, count as usize * POINT_BYTES);
+        if is_selected(&key) {
+            let block = reader.read(blobs, offset, length.into())?;
+            let bytes = count as usize * POINT_BYTES;
             let columns = decompressor.decompress(&block, bytes).map_err(TrackingError::damaged)?;
             if columns.len() != bytes {
                 return Err(truncated());
@@ -74,12 +78,13 @@ pub(super) fn read_points(
 }
 
 fn decode_columns(words: &[[u8; 8]], out: &mut Vec<MetricPoint>) {
-    let (count, mut point) = (words.len() / 3, MetricPoint::default());
+    let count = words.len() / 3;
+    let mut point = MetricPoint::default();
     out.reserve(count);
-    for at in 0..count {
-        point.step = point.step.wrapping_add(i64::from_le_bytes(words[at]));
-        point.timestamp_ms = point.timestamp_ms.wrapping_add(i64::from_le_bytes(words[count + at]));
-        point.value = f64::from_le_bytes(words[2 * count + at]);
+    for i in 0..count {
+        point.step = point.step.wrapping_add(i64::from_le_bytes(words[i]));
+        point.timestamp_ms = point.timestamp_ms.wrapping_add(i64::from_le_bytes(words[count + i]));
+        point.value = f64::from_le_bytes(words[2 * count + i]);
         out.push(point);
     }
 }

@@ -17,7 +17,7 @@ const FULL_FILE_POINTS: usize = 1 << 17;
 /// Sorts points by step, time and value, and drops exact duplicates, which retries cause.
 pub(crate) fn normalize_points(points: &mut Vec<MetricPoint>) {
     points.sort_by(MetricPoint::cmp_by_step);
-    points.dedup_by(|one, other| one.cmp_by_step(other).is_eq());
+    points.dedup_by(|a, b| a.cmp_by_step(b).is_eq());
 }
 
 /// Adds points to the run whose directory is `run_dir`.
@@ -28,24 +28,27 @@ pub(crate) fn append_run_points(
 ) -> Result<(), TrackingError> {
     let dir = run_dir.join("points");
     let files = tree.files(&dir)?;
-    let sequence = files.last().and_then(|(name, _)| parse_name(name)).map_or(0, |it| it.0 + 1);
-    let mut merged = Vec::new();
+    let newest_file = files.last().and_then(|(name, _)| parse_name(name));
+    let sequence = newest_file.map_or(0, |(sequence, _)| sequence + 1);
+
+    let mut merged_files = Vec::new();
     for (name, file) in files.iter().rev() {
-        let most = FULL_FILE_POINTS.min(2 * count(&points));
-        if parse_name(name).is_none_or(|(_, count)| count >= most) {
+        let merge_limit = FULL_FILE_POINTS.min(2 * count(&points));
+        if parse_name(name).is_none_or(|(_, count)| count >= merge_limit) {
             break;
         }
         match read_points(&tree.blobs, *file, |_| true, &mut points) {
-            Ok(()) => merged.push(dir.clone().join(name)),
+            Ok(()) => merged_files.push(dir.clone().join(name)),
             // A damaged file must not keep the run from logging.
             Err(TrackingError::Internal(_)) => break,
             Err(error) => return Err(error),
         }
     }
+
     points.values_mut().for_each(normalize_points);
     let name = format!("{sequence:010}-{}", count(&points));
     tree.put_bytes(&dir.join(&name), encode_points(&points)?)?;
-    tree.remove(&merged)
+    tree.remove(&merged_files)
 }
 
 /// Returns a run's stored points of the metrics `keys`. They may be unordered and repeated.
