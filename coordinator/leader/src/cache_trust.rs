@@ -59,10 +59,10 @@ impl ResultCode {
     /// Returns whether this code belongs to the history of `run`.
     fn is_merged_into(&self, run: &Run) -> bool {
         let is_detached = run.git.branch.is_empty() && !run.git.commit.is_empty();
-        let is_own_work =
+        let is_local_run_of_same_branch =
             run.policy.trigger.is_none() && !is_detached && self.branch == run.git.branch;
         self.is_released
-            || is_own_work
+            || is_local_run_of_same_branch
             || !self.clean_commit.is_empty() && self.clean_commit == run.git.commit
             || run.git.ancestry.contains(&self.clean_commit)
     }
@@ -83,7 +83,7 @@ pub fn cache_access(
     state: &State,
     run: &Run,
     stage: &Stage,
-    trust: RunTrust,
+    result_trust: RunTrust,
     code: Option<&ResultCode>,
 ) -> CacheAccess {
     // If the key covers all the code, any run with that key would have executed the same.
@@ -91,12 +91,14 @@ pub fn cache_access(
         return CacheAccess::Allowed;
     }
 
-    let own_trust = RunTrust::of(state, run);
-    if trust >= own_trust && code.is_none_or(|code| code.is_merged_into(run)) {
+    let run_trust = RunTrust::of(state, run);
+    if result_trust >= run_trust && code.is_none_or(|code| code.is_merged_into(run)) {
         return CacheAccess::Allowed;
     }
     match code {
-        Some(code) if code.snapshot == run.code_root && own_trust >= trust => CacheAccess::Adopted,
+        Some(code) if code.snapshot == run.code_root && run_trust >= result_trust => {
+            CacheAccess::Adopted
+        }
         Some(code) if code.snapshot == run.code_root => CacheAccess::Allowed,
         _ => CacheAccess::Refused,
     }
@@ -105,11 +107,14 @@ pub fn cache_access(
 /// Returns whether a version is registered or promoted from the result of `stage`.
 fn leads_to_version(run: &Run, stage: &Stage) -> bool {
     let makes_version = |stage: &&Stage| {
-        promoted_alias(stage).is_some() || stage.outputs.values().any(|it| it.register.is_some())
+        promoted_alias(stage).is_some()
+            || stage.outputs.values().any(|output| output.register.is_some())
     };
-    let makers = run.pipeline.stages.iter().filter(makes_version);
-    let makers: BTreeSet<_> = makers.map(|stage| stage.name.clone()).collect();
-    makers.contains(&stage.name) || run.pipeline.lenders(&makers).contains(&stage.name)
+    let versioning_stages = run.pipeline.stages.iter().filter(makes_version);
+    let versioning_stages: BTreeSet<_> =
+        versioning_stages.map(|stage| stage.name.clone()).collect();
+    versioning_stages.contains(&stage.name)
+        || run.pipeline.lenders(&versioning_stages).contains(&stage.name)
 }
 
 #[cfg(test)]

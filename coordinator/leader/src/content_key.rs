@@ -18,10 +18,9 @@ use crate::stage_spec;
 /// Increment this when a change to how stages run affects their outputs.
 const KEY_VERSION: u32 = 1;
 
-/// Name prefixes of the components for a code file (`FILE`) and for all files in a directory
-/// (`FOLDER`).
-const FILE: &str = "file ";
-const FOLDER: &str = "files in ";
+/// Name prefixes of the components for a code file and for all files in a directory.
+const FILE_PREFIX: &str = "file ";
+const DIRECTORY_PREFIX: &str = "files in ";
 /// Maximum number of files listed individually to explain a cache miss. Even compressed, this many
 /// take up most of the size limit of an action object.
 const FILES_MAX: usize = 15_000;
@@ -38,15 +37,15 @@ impl CacheKeyInputs {
     /// Returns the fingerprint that these components record for a mount input.
     pub fn mounted(&self, input: &ResolvedInput) -> Option<Digest> {
         let ResolvedSource::Mount { path, digest, .. } = &input.source else { return None };
-        let known = self.0.get(&format!("input {}", input.name))?;
-        let held = known.strip_prefix(&mount(path, *digest, &input.at))?;
-        Digest::parse(held).ok()
+        let component = self.0.get(&format!("input {}", input.name))?;
+        let fingerprint = component.strip_prefix(&mount_value_prefix(path, *digest, &input.at))?;
+        Digest::parse(fingerprint).ok()
     }
 
     /// Returns the components in the form that is stored to explain later cache misses. Above
     /// `FILES_MAX` files, they are aggregated by directory.
     pub fn to_stored_form(&self) -> Cow<'_, Self> {
-        match self.0.keys().filter(|name| name.starts_with(FILE)).count() {
+        match self.0.keys().filter(|name| name.starts_with(FILE_PREFIX)).count() {
             0..=FILES_MAX => Cow::Borrowed(self),
             _ => Cow::Owned(self.aggregate_by_directory()),
         }
@@ -54,40 +53,45 @@ impl CacheKeyInputs {
 
     /// Returns the components with files aggregated by directory, at most two levels deep.
     fn aggregate_by_directory(&self) -> Self {
-        let (mut all, mut folders) = (BTreeMap::new(), BTreeMap::<&str, String>::new());
+        let mut components = BTreeMap::new();
+        let mut folders = BTreeMap::<&str, String>::new();
         for (name, value) in &self.0 {
-            let path = name.strip_prefix(FILE).unwrap_or_default();
+            let path = name.strip_prefix(FILE_PREFIX).unwrap_or_default();
             match path.match_indices('/').take(2).last() {
                 Some((end, _)) => {
                     let files = folders.entry(&path[..end]).or_default();
                     files.extend([path, "\n", value, "\n"]);
                 }
-                None => drop(all.insert(name.clone(), value.clone())),
+                None => drop(components.insert(name.clone(), value.clone())),
             }
         }
+
         let folders = folders.into_iter().map(|(folder, files)| {
-            (format!("{FOLDER}{folder}"), Digest::of(files.as_bytes()).to_string())
+            (format!("{DIRECTORY_PREFIX}{folder}"), Digest::of(files.as_bytes()).to_string())
         });
-        all.extend(folders);
-        Self(all)
+        components.extend(folders);
+        Self(components)
     }
 
     /// Describes each component that differs from `before`.
     pub fn describe_changes_since(&self, before: &Self) -> Vec<String> {
-        let now = match before.0.keys().any(|name| name.starts_with(FOLDER)) {
-            true => Cow::Owned(self.aggregate_by_directory()),
-            false => Cow::Borrowed(self),
+        let is_aggregated = before.0.keys().any(|name| name.starts_with(DIRECTORY_PREFIX));
+        let current = if is_aggregated {
+            Cow::Owned(self.aggregate_by_directory())
+        } else {
+            Cow::Borrowed(self)
         };
+
         let names: std::collections::BTreeSet<&String> =
-            now.0.keys().chain(before.0.keys()).collect();
+            current.0.keys().chain(before.0.keys()).collect();
         names
             .into_iter()
-            .filter(|name| now.0.get(*name) != before.0.get(*name))
-            .map(|name| match (before.0.get(name), now.0.get(name)) {
+            .filter(|name| current.0.get(*name) != before.0.get(*name))
+            .map(|name| match (before.0.get(name), current.0.get(name)) {
                 (Some(old), Some(new)) if name.starts_with("parameter ") => {
                     format!("{name} ({old} → {new})")
                 }
-                (Some(old), Some(_)) if old.ends_with(UNKNOWN) => {
+                (Some(old), Some(_)) if old.ends_with(UNKNOWN_FINGERPRINT) => {
                     format!("{name} (previous contents unknown)")
                 }
                 (Some(_), Some(_)) => name.clone(),
@@ -134,8 +138,9 @@ pub fn code_files_in_listing(
     let patterns = &stage.code;
     let requirements = stage_spec::python_environment(stage).map(|python| python.requirements_path);
     // `uv.toml` selects package indexes. Version 1 keeps the keys that it has without the file.
-    let reads_uv_settings =
-        pipeline_version >= 2 && requirements.as_ref().is_some_and(|list| !list.is_empty());
+    let reads_uv_settings = pipeline_version >= 2
+        && requirements.as_ref().is_some_and(|requirements_path| !requirements_path.is_empty());
+
     let mut builder = GlobSetBuilder::new();
     for pattern in patterns {
         // The pipeline file has been validated. A pattern that does not parse matches nothing.
@@ -146,18 +151,21 @@ pub fn code_files_in_listing(
             builder.add(glob);
         }
     }
-    let set = builder.build().unwrap_or_else(|_| globset::GlobSet::empty());
+    let globs = builder.build().unwrap_or_else(|_| globset::GlobSet::empty());
+
     files
         .iter()
         .filter(|file| {
             let path = file.path.as_str();
             // The pipeline file is excluded by default: the parts that affect a stage (command,
             // variables, outputs) are separate components.
-            let of_pipeline = path == "runyard.yaml" || path.ends_with(".runyard.yaml");
-            patterns.is_empty() && !of_pipeline
-                || set.is_match(path)
+            let is_pipeline_file = path == "runyard.yaml" || path.ends_with(".runyard.yaml");
+            patterns.is_empty() && !is_pipeline_file
+                || globs.is_match(path)
                 || reads_uv_settings && path.rsplit('/').next() == Some("uv.toml")
-                || requirements.as_deref().is_some_and(|list| may_affect_requirements(list, path))
+                || requirements.as_deref().is_some_and(|requirements_path| {
+                    may_affect_requirements(requirements_path, path)
+                })
         })
         .map(|file| {
             let mut hash = Digest::of(&[u8::from(file.executable)]).to_string();
@@ -170,27 +178,29 @@ pub fn code_files_in_listing(
 }
 
 /// Returns whether the file at `path` may affect the Python environment: it is the requirements
-/// file `list`, or a file that `list` may include.
+/// file at `requirements_path`, or a file that this may include.
 ///
 /// This goes by name only, because a plan has no file contents. A false positive causes an extra
 /// run, whereas a false negative would restore a result from a different environment.
-fn may_affect_requirements(list: &str, path: &str) -> bool {
-    let folder_ends = |path: &str| path.rfind('/').map_or(0, |at| at + 1);
-    let (folder, name) = path.split_at(folder_ends(path));
-    let list_folder = &list[..folder_ends(list)];
-    let is_project = ["pyproject.toml", "setup.py", "setup.cfg"].contains(&name);
-    let is_list = name.ends_with(".txt") || name.ends_with(".in");
-    path == list
-        || is_project
-        || is_list && (list_folder.starts_with(folder) || path.contains("requirements"))
+fn may_affect_requirements(requirements_path: &str, path: &str) -> bool {
+    let folder_len = |path: &str| path.rfind('/').map_or(0, |slash| slash + 1);
+    let (folder, name) = path.split_at(folder_len(path));
+    let requirements_folder = &requirements_path[..folder_len(requirements_path)];
+
+    let is_project_file = ["pyproject.toml", "setup.py", "setup.cfg"].contains(&name);
+    let is_requirements_list = name.ends_with(".txt") || name.ends_with(".in");
+    path == requirements_path
+        || is_project_file
+        || is_requirements_list
+            && (requirements_folder.starts_with(folder) || path.contains("requirements"))
 }
 
 /// Name of the component that holds the container image.
-const IMAGE: &str = "the image";
+const IMAGE_COMPONENT: &str = "the image";
 
 /// Returns the container image recorded in a task's cache key components.
 pub fn image(components: &CacheKeyInputs) -> Option<ImageRef> {
-    ImageRef::parse(components.0.get(IMAGE)?).ok()
+    ImageRef::parse(components.0.get(IMAGE_COMPONENT)?).ok()
 }
 
 /// Returns the name of the component that holds the commit of the git requirement `URL@REF`.
@@ -204,12 +214,12 @@ pub fn git_commit<'a>(components: &'a CacheKeyInputs, requirement: &str) -> Opti
 }
 
 /// Placeholder for a mount's fingerprint when it could not be determined.
-const UNKNOWN: &str = "something unknown";
+const UNKNOWN_FINGERPRINT: &str = "something unknown";
 
 /// Returns a mount component's value up to, but not including, the fingerprint.
-fn mount(path: &str, by_content: bool, at: &Option<String>) -> String {
-    let by = if by_content { "by its content" } else { "by its listing" };
-    format!("mount:{path} at {at:?} {by}: ")
+fn mount_value_prefix(path: &str, by_content: bool, workspace_path: &Option<String>) -> String {
+    let method = if by_content { "by its content" } else { "by its listing" };
+    format!("mount:{path} at {workspace_path:?} {method}: ")
 }
 
 /// Collects a task's cache key components: command, variables, parameters, matrix values, inputs,
@@ -222,98 +232,112 @@ pub fn components(
     env: &BTreeMap<String, String>,
     code: &BTreeMap<String, String>,
 ) -> CacheKeyInputs {
-    let mut all = BTreeMap::new();
-    all.insert("the command".to_owned(), stage_spec::command(run, stage, task));
+    let mut components = BTreeMap::new();
+    components.insert("the command".to_owned(), stage_spec::command(run, stage, task));
     // What release 0.1.0 lacks is a component only where it is used, so that its keys stay valid.
     if run.pipeline.version > 1 {
-        all.insert("the pipeline file's version".to_owned(), run.pipeline.version.to_string());
+        components
+            .insert("the pipeline file's version".to_owned(), run.pipeline.version.to_string());
     }
     if let Some(shell) = &stage.shell {
-        all.insert("the shell".to_owned(), shell.clone());
+        components.insert("the shell".to_owned(), shell.clone());
     }
+
     for (name, value) in stage_spec::task_params(run, stage, task) {
-        all.insert(format!("parameter {name}"), value);
+        components.insert(format!("parameter {name}"), value);
     }
     for (name, value) in stage_spec::trial_variables(run, task) {
-        all.insert(format!("variable {name}"), value);
+        components.insert(format!("variable {name}"), value);
     }
     for (axis, value) in stage_spec::matrix_values(task) {
-        all.insert(format!("matrix axis {axis}"), value.to_owned());
+        components.insert(format!("matrix axis {axis}"), value.to_owned());
     }
     for (name, value) in env {
-        all.insert(format!("variable {name}"), value.clone());
+        components.insert(format!("variable {name}"), value.clone());
     }
     // Only the secret's name counts. A new value is equivalent to the old one, or the stage would
     // have failed.
     for name in &stage.secrets {
-        all.insert(format!("secret {name}"), "given".to_owned());
+        components.insert(format!("secret {name}"), "given".to_owned());
     }
+
     for input in inputs {
         let content = match &input.source {
             ResolvedSource::Image(image) => {
-                all.insert(IMAGE.to_owned(), image.to_string());
+                components.insert(IMAGE_COMPONENT.to_owned(), image.to_string());
                 continue;
             }
             ResolvedSource::Git { requirement, commit } => {
-                all.insert(git_component(requirement), commit.clone());
+                components.insert(git_component(requirement), commit.clone());
                 continue;
             }
             ResolvedSource::Tree(root) => format!("{root} at {:?}", input.at),
             ResolvedSource::Mount { path, digest, found } => {
-                let held = found.map_or_else(|| UNKNOWN.to_owned(), |found| found.to_string());
-                mount(path, *digest, &input.at) + &held
+                let fingerprint = found
+                    .map_or_else(|| UNKNOWN_FINGERPRINT.to_owned(), |digest| digest.to_string());
+                mount_value_prefix(path, *digest, &input.at) + &fingerprint
             }
         };
+
         // The outputs of a matrix form a single input, with one part per task.
-        let parts = all.entry(format!("input {}", input.name)).or_default();
+        let parts = components.entry(format!("input {}", input.name)).or_default();
         if !parts.is_empty() {
             parts.push('\n');
         }
         parts.push_str(&content);
     }
+
     for (name, input) in &stage.inputs {
         if !input.include.is_empty() {
-            all.insert(format!("`include` of input {name}"), format!("{:?}", input.include));
+            components.insert(format!("`include` of input {name}"), format!("{:?}", input.include));
         }
         // The stage can load these files by the repository's name and the revision.
         if matches!(input.source, Source::Remote(RemoteSource::HuggingFace { .. })) {
-            all.insert(format!("the repository of input {name}"), input.source.to_string());
+            components.insert(format!("the repository of input {name}"), input.source.to_string());
         }
     }
+
     for (path, digest) in code {
-        all.insert(format!("{FILE}{path}"), digest.clone());
+        components.insert(format!("{FILE_PREFIX}{path}"), digest.clone());
     }
     if let Some(python) = stage_spec::python_environment(stage) {
         let text = format!(
             "{} {} {} {}",
             python.requirements_path, python.version, python.index, python.venv
         );
-        all.insert("the Python environment".to_owned(), text);
+        components.insert("the Python environment".to_owned(), text);
         if !python.no_build_isolation.is_empty() {
-            all.insert("`no-build-isolation`".to_owned(), python.no_build_isolation.join(" "));
+            components
+                .insert("`no-build-isolation`".to_owned(), python.no_build_isolation.join(" "));
         }
     }
+
     for (name, output) in &stage.outputs {
-        all.insert(
+        components.insert(
             format!("output {name}"),
             format!("{} {} {:?}", output.path, output.kind, output.from),
         );
         if !output.exclude.is_empty() {
-            all.insert(format!("`exclude` of output {name}"), format!("{:?}", output.exclude));
+            components
+                .insert(format!("`exclude` of output {name}"), format!("{:?}", output.exclude));
         }
     }
     if let Some(results) = &stage.results {
-        all.insert("the results' files".to_owned(), format!("{:?}", results.files));
+        components.insert("the results' files".to_owned(), format!("{:?}", results.files));
     }
     // In version 2 the stage starts without the snapshot's files at this path.
-    if let Some(checkpoint) = stage.checkpoint.as_ref().filter(|_| run.pipeline.version > 1) {
-        all.insert("the checkpoint path".to_owned(), checkpoint.path.clone());
+    if run.pipeline.version > 1
+        && let Some(checkpoint) = &stage.checkpoint
+    {
+        components.insert("the checkpoint path".to_owned(), checkpoint.path.clone());
     }
-    all.insert("the number of nodes".to_owned(), format!("{} {:?}", stage.nodes, stage.launch));
+
+    components
+        .insert("the number of nodes".to_owned(), format!("{} {:?}", stage.nodes, stage.launch));
     // Only the count matters: results are assumed to be the same on any kind of device.
     let devices = stage.resources.gpu.count;
-    all.insert("the number of devices".to_owned(), devices.to_string());
-    CacheKeyInputs(all)
+    components.insert("the number of devices".to_owned(), devices.to_string());
+    CacheKeyInputs(components)
 }
 
 #[cfg(test)]

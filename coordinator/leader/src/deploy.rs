@@ -17,7 +17,7 @@ use runyard_state::entity::{Deployment, RevisionSpec, Run, Task, TaskState};
 use runyard_state::{Command, Deploy, FailTask, State};
 use runyard_types::{Cause, Digest, DurationMs, ProjectName, TaskKey};
 
-use self::rollout::judge;
+use self::rollout::next_command;
 use crate::expressions::TaskEnv;
 use crate::release::{CodeSnapshots, changed_servers, deploy_sources};
 use crate::soft_state::LeaderSoftState;
@@ -36,59 +36,65 @@ pub type ReadText<'a> = &'a dyn Fn(&Run, Digest, &str) -> Result<String, String>
 /// Returns the deployment commands that are due at `now` on the elapsed clock, and the delay in
 /// milliseconds until the next check. Each command must be proposed separately.
 pub fn deploy(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
-    read: ReadText<'_>,
+    read_text: ReadText<'_>,
     snapshots: &dyn CodeSnapshots,
 ) -> (Vec<Command>, Option<u64>) {
     let mut commands = Vec::new();
-    let mut due = None;
+    let mut next_check_ms = None;
     for key in state.active.iter() {
-        match unless_unavailable(|| begin(read, snapshots, state, key)) {
+        match unless_unavailable(|| start_deploy_stage(read_text, snapshots, state, key)) {
             Some(command) => commands.extend(command),
-            None => due = Some(STORE_RETRY_MS),
+            None => next_check_ms = Some(STORE_RETRY_MS),
         }
     }
+
     for deployment in state.deployments.values() {
-        commands.extend(follow(state, deployment));
+        commands.extend(follow_alias(state, deployment));
         for revision in deployment.live() {
-            let (command, wait) = judge(live, now.0, state, deployment, revision);
+            let (command, wait_ms) = next_command(soft_state, now.0, state, deployment, revision);
             commands.extend(command);
-            commands.extend(readiness::passed_checks(live, state, deployment, revision));
-            commands.extend(autoscale::scale(live, now, state, deployment, revision));
-            due = match (due, wait) {
+            commands.extend(readiness::passed_checks(soft_state, state, deployment, revision));
+            commands.extend(autoscale::scale(soft_state, now, state, deployment, revision));
+            next_check_ms = match (next_check_ms, wait_ms) {
                 (Some(a), Some(b)) => Some(std::cmp::min::<u64>(a, b)),
                 (a, b) => a.or(b),
             };
         }
     }
+
     if !state.deployments.is_empty()
         && !state.queued.is_empty()
-        && live.is_due("room for what waits", CAPACITY_CHECK_INTERVAL)
+        && soft_state.is_due("deployment capacity check", CAPACITY_CHECK_INTERVAL)
     {
-        commands.extend(capacity::make(live, state, now));
+        commands.extend(capacity::free_capacity(soft_state, state, now));
     }
-    (commands, due)
+    (commands, next_check_ms)
 }
 
 /// Creates a revision if a user has moved the deployment's alias: a copy of the serving revision
 /// with the model version that the alias now points to.
-fn follow(state: &State, deployment: &Deployment) -> Option<Command> {
+fn follow_alias(state: &State, deployment: &Deployment) -> Option<Command> {
     if state.blocking_rollout(deployment, None).is_some()
         || state.awaited_follow_request(deployment).is_some()
     {
         return None;
     }
 
-    let moved = state.move_to_follow(deployment)?;
+    let alias_move = state.move_to_follow(deployment)?;
     let serving = deployment.revision(deployment.serving?)?;
-    let version = state.model(&deployment.project, &serving.spec.model)?.version(moved.version)?;
+    let version =
+        state.model(&deployment.project, &serving.spec.model)?.version(alias_move.version)?;
 
     // A restarted revision has no steps, but the next model must take those of the original.
-    let original = (deployment.current().iter().rev().map(|it| &it.spec))
-        .filter(|_| deployment.is_restart(serving))
-        .find(|it| !it.steps().is_empty() && it.for_restart() == serving.spec);
+    let original = if deployment.is_restart(serving) {
+        let mut specs = deployment.current().iter().rev().map(|revision| &revision.spec);
+        specs.find(|spec| !spec.steps().is_empty() && spec.for_restart() == serving.spec)
+    } else {
+        None
+    };
     let spec = RevisionSpec {
         model_version: version.number,
         model_root: version.root,
@@ -112,8 +118,8 @@ fn follow(state: &State, deployment: &Deployment) -> Option<Command> {
 }
 
 /// Returns the command that creates the revision that a deploy stage requests.
-fn begin(
-    read: ReadText<'_>,
+fn start_deploy_stage(
+    read_text: ReadText<'_>,
     snapshots: &dyn CodeSnapshots,
     state: &State,
     key: &TaskKey,
@@ -134,7 +140,7 @@ fn begin(
     }
 
     let command = state.check_may_release(run).and_then(|()| {
-        let spec = spec(read, state, run, stage, deploy, task)?;
+        let spec = revision_spec(read_text, state, run, stage, deploy, task)?;
         if !state.has_release_policy() {
             state.check_deploy_stage(run, stage, deploy)?;
         }
@@ -151,6 +157,7 @@ fn begin(
         state.try_out(command.clone()).map_err(|refusal| refusal.to_string())?;
         Ok(command)
     });
+
     let fail =
         |reason| Command::FailTask(FailTask { task: key.clone(), cause: Cause::Failure, reason });
     Some(command.unwrap_or_else(fail))
@@ -161,12 +168,13 @@ fn check_gateways(state: &State, spec: &RevisionSpec) -> Result<(), String> {
     if !spec.has_serving_options() {
         return Ok(());
     }
+
     routes::check_gateways_support(state, "this deployment's settings")?;
     for url in routes::gateways(state).filter_map(|node| node.gateway_url()) {
-        let own = url.split(['/', ':']).nth(3).unwrap_or_default().to_lowercase();
-        if spec.options.traffic.hosts.contains(&own) {
+        let gateway_host = url.split(['/', ':']).nth(3).unwrap_or_default().to_lowercase();
+        if spec.options.traffic.hosts.contains(&gateway_host) {
             return Err(format!(
-                "{own} is a gateway's own name, which all deployments share; put another name in \
+                "{gateway_host} is a gateway's own name, which all deployments share; put another name in \
                  `gateway.hosts`"
             ));
         }
@@ -180,18 +188,18 @@ fn current_secret_revisions<'a>(
     project: &ProjectName,
     names: impl Iterator<Item = &'a SecretName>,
 ) -> Result<BTreeMap<SecretName, u64>, String> {
-    let value = |name: &SecretName| {
-        let known = state.secrets.get(&(project.clone(), name.clone()));
-        known.map(|secret| (name.clone(), secret.revision)).ok_or_else(|| {
+    let with_revision = |name: &SecretName| {
+        let secret = state.secrets.get(&(project.clone(), name.clone()));
+        secret.map(|secret| (name.clone(), secret.revision)).ok_or_else(|| {
             format!("secret {name} no longer exists in project {project}; an admin can set it with `runyard \
                  secrets set {name}`")
         })
     };
-    names.map(value).collect()
+    names.map(with_revision).collect()
 }
 
-fn spec(
-    read: ReadText<'_>,
+fn revision_spec(
+    read_text: ReadText<'_>,
     state: &State,
     run: &Run,
     stage: &runyard_pipeline::Stage,
@@ -208,13 +216,15 @@ fn spec(
     for (name, value) in stage_spec::visible_params(run, stage) {
         variables.insert(runyard_pipeline::param_variable(&name), value);
     }
+
     let warm_up = match (&deploy.ready.warm_up, run.code_root) {
-        (Some(path), Some(root)) => read(run, root, path)?,
+        (Some(path), Some(root)) => read_text(run, root, path)?,
         (Some(path), None) => {
             return Err(format!("warm-up: cannot read {path}: the run has no code snapshot"));
         }
         (None, _) => String::new(),
     };
+
     Ok(RevisionSpec {
         model: deploy.model.name.clone(),
         model_version: version.number,

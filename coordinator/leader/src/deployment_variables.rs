@@ -14,16 +14,25 @@ pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(S
     let Some(stage) = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str())) else {
         return Vec::new();
     };
+
     let variable = |(_, deploy, _): (_, &Deploy, _)| {
+        if deploy.protocol == Protocol::None {
+            return None;
+        }
         let gateway =
             routes::gateways(state).min_by_key(|node| node.liveness != Liveness::Ready)?;
-        let url = gateway.gateway_url().filter(|_| deploy.protocol != Protocol::None)?;
+        let url = gateway.gateway_url()?;
+
         let name = &deploy.name;
-        let mut namesakes =
-            state.deployments.values().filter(|it| it.name == *name && !it.is_removed());
-        let url = match namesakes.any(|it| it.project != run.project) {
-            true => format!("{url}/{name}@{}", run.project),
-            false => format!("{url}/{name}"),
+        let is_ambiguous = state.deployments.values().any(|deployment| {
+            deployment.name == *name
+                && !deployment.is_removed()
+                && deployment.project != run.project
+        });
+        let url = if is_ambiguous {
+            format!("{url}/{name}@{}", run.project)
+        } else {
+            format!("{url}/{name}")
         };
         Some((deployment_variable(name), url))
     };
@@ -33,11 +42,11 @@ pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(S
 /// Returns `RUNYARD_REVISION_NAME` for each deployment that the stage follows. They are part of its
 /// content key, so that a smoke test is not restored from a run that tested another revision.
 pub fn revision_variables(state: &State, run: &Run, stage: &Stage) -> BTreeMap<String, String> {
-    let mut all = state.staged_revisions(run, stage);
-    all.sort_by_key(|(_, _, revision)| revision.number);
+    let mut revisions = state.staged_revisions(run, stage);
+    revisions.sort_by_key(|(_, _, revision)| revision.number);
     let variable = |(_, deploy, revision): (_, &Deploy, &Revision)| {
         let suffix = variable_suffix(deploy.name.as_str());
         (format!("RUNYARD_REVISION_{suffix}"), revision.number.to_string())
     };
-    all.into_iter().map(variable).collect()
+    revisions.into_iter().map(variable).collect()
 }

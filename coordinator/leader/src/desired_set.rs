@@ -32,16 +32,21 @@ pub(crate) fn desired_set(
 ) -> wire::DesiredSet {
     let mut set = wire::DesiredSet { generation, index, ..Default::default() };
     let Some(node) = state.nodes.get(name) else { return set };
+
     for key in &node.workers {
         let Some((task, attempt)) = state.attempt(&key.attempt) else { continue };
         if let Some(stop) = &attempt.stop {
             // A preempted or evicted worker may save a checkpoint first.
-            let rule = state.stage_checkpoint_config(&key.attempt.task).filter(|_| stop.given_back);
-            let save_ms = rule.map_or(0, |rule| rule.grace.0);
+            let save_ms = if stop.given_back {
+                state.stage_checkpoint_config(&key.attempt.task).map_or(0, |rule| rule.grace.0)
+            } else {
+                0
+            };
             let has_failed = stop.cause == Cause::Error && !stop.given_back;
-            let grace = match has_failed && attempt.workers.len() > 1 {
-                true => FAILED_GANG_GRACE,
-                false => STAGE_GRACE,
+            let grace = if has_failed && attempt.workers.len() > 1 {
+                FAILED_GANG_GRACE
+            } else {
+                STAGE_GRACE
             };
             set.tombstones.push(wire::Tombstone {
                 project: key.attempt.task.project.to_string(),
@@ -55,6 +60,7 @@ pub(crate) fn desired_set(
         set.workers.extend(desired_worker(state, task, attempt, key));
     }
     old_agents::allow_links(state, &mut set);
+
     for (key, stop) in &node.orphans {
         let Some(stop) = stop else { continue };
         set.tombstones.push(wire::Tombstone {
@@ -66,6 +72,7 @@ pub(crate) fn desired_set(
             save_ms: 0,
         });
     }
+
     if !node.gateway.is_empty() {
         set.routes = routes::routes(state);
     }
@@ -76,33 +83,35 @@ pub(crate) fn desired_set(
 /// the node. They are sent once others have finished. Workers that were already sent or have
 /// started are always included.
 ///
-/// Updates `told` to the workers in the set, and returns the number omitted.
+/// Updates `sent_workers` to the workers in the set, and returns the number omitted.
 pub(crate) fn bound(
     set: &mut wire::DesiredSet,
-    told: &mut BTreeSet<(String, String)>,
+    sent_workers: &mut BTreeSet<(String, String)>,
     bytes_max: usize,
 ) -> usize {
     use prost::Message as _;
     let key = |worker: &wire::DesiredWorker| (worker.project.clone(), worker.key.clone());
-    let all = set.workers.len();
+    let worker_count = set.workers.len();
     let mut bytes = set.encoded_len();
+
     if bytes > bytes_max {
         // Omit the newest first. Each omission saves the worker's encoded length, plus a tag and
         // length prefix that are not counted here.
-        let mut kept = Vec::with_capacity(all);
+        let mut included = Vec::with_capacity(worker_count);
         for worker in std::mem::take(&mut set.workers).into_iter().rev() {
-            let new = !worker.started && !told.contains(&key(&worker));
-            if bytes > bytes_max && new {
+            let is_unsent = !worker.started && !sent_workers.contains(&key(&worker));
+            if bytes > bytes_max && is_unsent {
                 bytes -= worker.encoded_len();
             } else {
-                kept.push(worker);
+                included.push(worker);
             }
         }
-        kept.reverse();
-        set.workers = kept;
+        included.reverse();
+        set.workers = included;
     }
-    *told = set.workers.iter().map(key).collect();
-    all - set.workers.len()
+
+    *sent_workers = set.workers.iter().map(key).collect();
+    worker_count - set.workers.len()
 }
 
 /// Encodes the set without its log index. A set with the same fingerprint as the previous one need
@@ -110,9 +119,9 @@ pub(crate) fn bound(
 pub(crate) fn fingerprint(set: &mut wire::DesiredSet) -> Vec<u8> {
     use prost::Message as _;
     let index = std::mem::take(&mut set.index);
-    let form = set.encode_to_vec();
+    let encoded = set.encode_to_vec();
     set.index = index;
-    form
+    encoded
 }
 
 fn desired_worker(
@@ -122,12 +131,13 @@ fn desired_worker(
     key: &WorkerKey,
 ) -> Option<wire::DesiredWorker> {
     let worker = attempt.workers.get(key.rank as usize)?;
-    let first = attempt.workers.first()?;
+    let rank_zero = attempt.workers.first()?;
     let is_gang = attempt.workers.len() > 1;
-    let address = |worker: &Worker| {
-        let node = state.nodes.get(&worker.node).filter(|_| is_gang);
-        node.map_or("127.0.0.1", |node| node.address_in_network(task.network.as_deref())).to_owned()
+    let address = |worker: &Worker| match state.nodes.get(&worker.node) {
+        Some(node) if is_gang => node.address_in_network(task.network.as_deref()).to_owned(),
+        _ => "127.0.0.1".to_owned(),
     };
+
     let mut spec = match &key.attempt.task.parent {
         Parent::Stage { run, .. } => {
             let run = state.run(&key.attempt.task.project, run)?;
@@ -142,19 +152,20 @@ fn desired_worker(
         }
     };
     spec.gpu_share = gpu_share(state, task, worker);
+
     Some(wire::DesiredWorker {
         project: key.attempt.task.project.to_string(),
         key: key.to_string(),
         spec: Some(spec),
         go: attempt.go,
-        master_addr: address(first),
+        master_addr: address(rank_zero),
         own_addr: if is_gang { address(worker) } else { String::new() },
-        master_port: u32::from(first.port),
+        master_port: u32::from(rank_zero.port),
         started: worker.phase >= WorkerPhase::Running,
         after: attempt
             .after
             .as_ref()
-            .map(|before| WorkerKey { attempt: before.clone(), rank: 0 }.to_string())
+            .map(|predecessor| WorkerKey { attempt: predecessor.clone(), rank: 0 }.to_string())
             .unwrap_or_default(),
     })
 }
@@ -168,7 +179,7 @@ fn gpu_share(state: &State, task: &Task, worker: &Worker) -> Option<wire::GpuSha
     Some(wire::GpuShare { thousandths, memory_bytes: memory.get() })
 }
 
-fn common(task: &Task, attempt: &Attempt, key: &WorkerKey) -> wire::WorkerSpec {
+fn base_spec(task: &Task, attempt: &Attempt, key: &WorkerKey) -> wire::WorkerSpec {
     let devices = attempt
         .workers
         .get(key.rank as usize)
@@ -199,7 +210,8 @@ fn stage_spec(
     if matches!(stage.kind, StageKind::Gate(_) | StageKind::Deploy(_)) {
         return None;
     }
-    let mut spec = common(task, attempt, key);
+
+    let mut spec = base_spec(task, attempt, key);
     for (name, value) in stage_spec::task_params(run, stage, task) {
         spec.env.insert(runyard_pipeline::param_variable(&name), value);
     }
@@ -211,6 +223,7 @@ fn stage_spec(
             value.to_owned(),
         );
     }
+
     spec.run = run.name.to_string();
     spec.stage = stage.name.to_string();
     spec.cache_scope = forks::cache_scope(run);
@@ -223,11 +236,12 @@ fn stage_spec(
     }
     spec.code_root = run.code_root.map(|root| root.to_string()).unwrap_or_default();
     spec.python = stage_spec::pinned_python_environment(stage, task).as_ref().map(wire_python);
+
     spec.inputs = task
         .inputs
         .iter()
         .filter_map(|input| {
-            let mut wired = wire::Input {
+            let mut message = wire::Input {
                 name: input.name.clone(),
                 at: input.at.clone().unwrap_or_default(),
                 folder: input.folder.clone().unwrap_or_default(),
@@ -236,14 +250,15 @@ fn stage_spec(
                 ..Default::default()
             };
             match &input.source {
-                ResolvedSource::Tree(root) => wired.root = root.to_string(),
+                ResolvedSource::Tree(root) => message.root = root.to_string(),
                 ResolvedSource::Mount { path, digest, found } => {
-                    wired.mount.clone_from(path);
-                    wired.mount_content = *digest;
+                    message.mount.clone_from(path);
+                    message.mount_content = *digest;
                     if input.from.starts_with("dataset://") {
-                        wired.version.clone_from(&input.from);
+                        message.version.clone_from(&input.from);
                     }
-                    wired.mount_digest = found.map_or_else(String::new, |found| found.to_string());
+                    message.mount_digest =
+                        found.map_or_else(String::new, |fingerprint| fingerprint.to_string());
                 }
                 ResolvedSource::Image(image) => {
                     spec.image = image.to_string();
@@ -251,14 +266,15 @@ fn stage_spec(
                 }
                 ResolvedSource::Git { .. } => return None,
             }
-            Some(wired)
+            Some(message)
         })
         .collect();
-    let is_first = key.rank == 0;
+
+    let is_rank_zero = key.rank == 0;
     spec.outputs = stage
         .outputs
         .iter()
-        .filter(|(_, output)| is_first || output.from == Collect::All)
+        .filter(|(_, output)| is_rank_zero || output.from == Collect::All)
         .map(|(name, output)| wire::OutputSpec {
             name: name.to_string(),
             path: output.path.clone(),
@@ -271,15 +287,17 @@ fn stage_spec(
     }
     // An evaluation collects results from all workers, because each may have evaluated some of the
     // examples.
-    spec.collect_results = is_first || stage.kind == StageKind::Evaluation;
+    spec.collect_results = is_rank_zero || stage.kind == StageKind::Evaluation;
+
     spec.secrets = stage_spec::secret_names(stage, task).iter().map(ToString::to_string).collect();
     launcher::configure(stage, &mut spec);
     spec.timeout_ms = stage.timeout.map_or(0, |timeout| timeout.0);
     spec.lease_ms = stage.lease.map_or(0, |lease| lease.0);
     spec.checkpoints = stage.checkpoint.as_ref().map(|rule| checkpoints(rule, task, attempt, key));
     spec.hang_after_ms = crate::hangs::hang_policy(stage).map_or(0, |policy| policy.after.0);
-    spec.idle = idle(stage).filter(|_| !spec.devices.is_empty());
-    spec.collect_outputs = is_first || !spec.outputs.is_empty();
+    spec.idle = if spec.devices.is_empty() { None } else { idle_rule(stage) };
+    spec.collect_outputs = is_rank_zero || !spec.outputs.is_empty();
+
     if let Some(preparation) = &stage.preparation {
         spec.preparation = serde_json::to_string(preparation).ok()?;
         // A built-in stage gets none of the run's code and parameters.
@@ -290,7 +308,7 @@ fn stage_spec(
 }
 
 /// Returns the limit on how long the stage's devices may be idle, or `None` if there is no limit.
-fn idle(stage: &Stage) -> Option<wire::IdleRule> {
+fn idle_rule(stage: &Stage) -> Option<wire::IdleRule> {
     let rule = stage.idle.unwrap_or_default();
     let below_permille = u32::from(rule.below_permille);
     (rule.then != WhenIdle::Allow)
@@ -303,24 +321,25 @@ fn checkpoints(
     attempt: &Attempt,
     key: &WorkerKey,
 ) -> wire::Checkpoints {
-    let saves = rule.from == Collect::All || key.rank == 0;
-    let mut wired = wire::Checkpoints {
+    let rank_saves = rule.from == Collect::All || key.rank == 0;
+    let mut message = wire::Checkpoints {
         path: rule.path.clone(),
-        keep: if saves { rule.keep } else { 0 },
+        keep: if rank_saves { rule.keep } else { 0 },
         signal: rule.signal.as_str().to_owned(),
         grace_ms: rule.grace.0,
         ..Default::default()
     };
-    let begun =
-        attempt.workers.get(key.rank as usize).is_some_and(|w| w.phase >= WorkerPhase::Running);
-    let from = attempt.progress.as_ref().and_then(|progress| progress.from.as_ref());
-    if let Some(from) = from.and_then(|from| task.checkpoint(from)).filter(|_| !begun) {
-        wired.step.clone_from(&from.step);
-        let others = from.parts.iter().filter(|(rank, _)| **rank != key.rank);
-        let parts = others.map(|(_, part)| part).chain(from.parts.get(&key.rank));
-        wired.roots = parts.map(|part| part.root.to_string()).collect();
+
+    let worker = attempt.workers.get(key.rank as usize);
+    let has_started = worker.is_some_and(|worker| worker.phase >= WorkerPhase::Running);
+    let resume_from = attempt.progress.as_ref().and_then(|progress| progress.from.as_ref());
+    if !has_started && let Some(checkpoint) = resume_from.and_then(|id| task.checkpoint(id)) {
+        message.step.clone_from(&checkpoint.step);
+        let other_ranks = checkpoint.parts.iter().filter(|(rank, _)| **rank != key.rank);
+        let parts = other_ranks.map(|(_, part)| part).chain(checkpoint.parts.get(&key.rank));
+        message.roots = parts.map(|part| part.root.to_string()).collect();
     }
-    wired
+    message
 }
 
 fn replica_spec(
@@ -343,7 +362,8 @@ fn replica_spec(
         drain,
         ..
     } = &revision.spec;
-    let mut spec = common(task, attempt, key);
+
+    let mut spec = base_spec(task, attempt, key);
     spec.stage = deployment.name.to_string();
     spec.command.clone_from(command);
     spec.pipeline_version = revision.spec.pipeline_version;
@@ -354,6 +374,7 @@ fn replica_spec(
     spec.secrets = secrets.keys().map(ToString::to_string).collect();
     spec.grace_ms = drain.0.max(1_000);
     spec.ready_check = revision.spec.options.ready_check.as_ref().map(routes::ready_check);
+
     spec.serve = Some(wire::Serve {
         deployment: deployment.name.to_string(),
         revision: revision.number,

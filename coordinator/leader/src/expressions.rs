@@ -42,9 +42,10 @@ impl TaskEnv<'_> {
     /// Returns a trial's value of a hyperparameter. If a condition left it out, that is the run's
     /// parameter of this name, or else the empty string.
     fn trial_value(&self, trial: &Task, name: &str) -> Value {
-        let own = trial.values_in.get(name).map(|text| Value::from(&ParamValue::of_trial(text)));
-        let of_run = || self.run_value(&Reference::Param(name.to_owned()));
-        own.or_else(of_run).unwrap_or_else(|| Value::String(String::new()))
+        let sampled_value =
+            trial.values_in.get(name).map(|text| Value::from(&ParamValue::of_trial(text)));
+        let run_param = || self.run_value(&Reference::Param(name.to_owned()));
+        sampled_value.or_else(run_param).unwrap_or_else(|| Value::String(String::new()))
     }
 }
 
@@ -79,8 +80,9 @@ impl Env for TaskEnv<'_> {
     }
 
     fn status(&self, status: Status) -> bool {
-        let written = self.stage.needs.iter().filter(|need| !Preparation::is_stage_name(need));
-        let mut needs = written.filter_map(|need| self.run.stages.get(need));
+        let declared_needs =
+            self.stage.needs.iter().filter(|need| !Preparation::is_stage_name(need));
+        let mut needs = declared_needs.filter_map(|need| self.run.stages.get(need));
         match status {
             Status::Success => needs.all(StageProgress::is_success),
             Status::Failure => needs.any(|progress| progress.failed + progress.error > 0),

@@ -12,8 +12,12 @@ pub fn is_fork_task(state: &State, key: &TaskKey) -> bool {
 /// Returns the cache scope of the run's workers, which is empty for a trusted run. It includes the
 /// commit because clusters that share a cache directory can have runs of the same name.
 pub(crate) fn cache_scope(run: &Run) -> String {
-    let trigger = run.policy.trigger.as_ref().filter(|_| run.policy.is_fork());
-    trigger.map_or_else(String::new, |one| format!("{}/{}@{}", run.project, run.name, one.commit))
+    match &run.policy.trigger {
+        Some(trigger) if run.policy.is_fork() => {
+            format!("{}/{}@{}", run.project, run.name, trigger.commit)
+        }
+        _ => String::new(),
+    }
 }
 
 #[cfg(test)]

@@ -38,15 +38,16 @@ pub fn are_pinned(run: &Run, stage: &Stage) -> bool {
 /// Returns the commit that a task of the run has already resolved for `requirement`.
 pub fn commit_in_run<'a>(state: &'a State, run: &'a Run, requirement: &str) -> Option<&'a String> {
     if let Some(commit) =
-        run.policy.reproduces.as_ref().and_then(|it| it.git_commits.get(requirement))
+        run.policy.reproduces.as_ref().and_then(|original| original.git_commits.get(requirement))
     {
         return Some(commit);
     }
+
     // The tasks of a stage share their environment, but some may have been skipped.
-    let resolved = run.stages.keys().filter_map(|stage| {
+    let resolved_tasks = run.stages.keys().filter_map(|stage| {
         state.stage_tasks(&run.project, &run.name, stage).find(|task| !task.inputs.is_empty())
     });
-    let mut commits = resolved.flat_map(|task| task.git_commits());
+    let mut commits = resolved_tasks.flat_map(|task| task.git_commits());
     commits.find(|(key, _)| *key == requirement).map(|(_, commit)| commit)
 }
 
@@ -61,13 +62,15 @@ pub fn in_snapshot(
     stage: &Stage,
 ) -> Result<BTreeSet<String>, String> {
     let source = store.source(project);
-    let (mut unreadable, mut bytes_left) = (None, BYTES_MAX);
+    let mut read_error = None;
+    let mut bytes_left = BYTES_MAX;
     let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).collect();
+
     let keys = of_stage(stage, &paths, &mut |path| {
         let mut bytes = Vec::new();
         for id in &files.iter().find(|file| file.path == path)?.chunks {
             let Some(chunk) = Digest::parse(id).ok().and_then(|id| source.chunk(&id).ok()) else {
-                unreadable = Some(format!("failed to read `{path}` from the code snapshot"));
+                read_error = Some(format!("failed to read `{path}` from the code snapshot"));
                 return None;
             };
             bytes_left = bytes_left.checked_sub(chunk.len())?;
@@ -75,7 +78,7 @@ pub fn in_snapshot(
         }
         decode(&bytes)
     });
-    unreadable.map_or(Ok(keys), Err)
+    read_error.map_or(Ok(keys), Err)
 }
 
 /// Decodes what the agent accepts: UTF-8, or UTF-16 with a byte order mark.
@@ -98,9 +101,12 @@ pub fn version_1_warning(
     files: &[CodeFile],
     pipeline: &Pipeline,
 ) -> Option<String> {
+    if pipeline.version != 1 {
+        return None;
+    }
+
     let mut seen = BTreeSet::new();
-    let stages = pipeline.stages.iter().filter(|_| pipeline.version == 1);
-    stages.filter(|stage| seen.insert(requirements_file(stage))).find_map(|stage| {
+    pipeline.stages.iter().filter(|stage| seen.insert(requirements_file(stage))).find_map(|stage| {
         let key = in_snapshot(store, project, files, stage).ok()?.pop_first()?;
         Some(format!(
             "stage {}: cached results and environments are reused even if git+{} has moved; name a full \
@@ -121,25 +127,33 @@ fn of_stage(
     let is_conda = path.ends_with(".yml") || path.ends_with(".yaml");
     // pip resolves project paths against its working directory, which conda sets to the file's.
     let base = if is_conda { folder_of(&path) } else { "" };
-    let mut open = vec![(joined("", &path), BTreeSet::new())];
-    let (mut seen, mut keys) = (BTreeSet::new(), BTreeSet::new());
+
+    let mut pending_files = vec![(joined("", &path), BTreeSet::new())];
+    let mut seen = BTreeSet::new();
+    let mut keys = BTreeSet::new();
     let mut workspaces = UvWorkspaces::new(paths);
-    while let Some(file) = open.pop().filter(|_| seen.len() < FILES_MAX) {
+    while seen.len() < FILES_MAX
+        && let Some(file) = pending_files.pop()
+    {
         if !seen.insert(file.clone()) {
             continue;
         }
         let (path, extras) = file;
         let Some(mut text) = read(&path) else { continue };
-        let (folder, mut base) = (folder_of(&path), base);
+
+        let folder = folder_of(&path);
+        let mut base = base;
         if is_conda && seen.len() == 1 {
             text = conda::pip_requirements(&text);
         } else if path.rsplit('/').next() == Some("pyproject.toml") {
-            let workspace = workspaces.of_project(folder, read);
-            (text, base) = (pyproject::requirements(folder, &text, extras, workspace), "");
+            let workspace = workspaces.workspace_containing(folder, read);
+            text = pyproject::requirements(folder, &text, extras, workspace);
+            base = "";
         }
+
         let text = text.replace("\\\r\n", "").replace("\\\n", "");
         keys.extend(find(&text));
-        open.extend(text.lines().filter_map(|line| referenced_file(line, folder, base)));
+        pending_files.extend(text.lines().filter_map(|line| referenced_file(line, folder, base)));
     }
     keys
 }
@@ -159,15 +173,17 @@ fn requirements_file(stage: &Stage) -> Option<String> {
 fn referenced_file(line: &str, folder: &str, base: &str) -> Option<(String, BTreeSet<String>)> {
     let unquoted = |text: &str| text.trim().trim_matches(['"', '\'']).to_owned();
     let line = unquoted(line.split(" #").next()?.split(';').next()?);
-    let value = |options: &[&str]| {
+    let option_value = |options: &[&str]| {
         let value = options.iter().find_map(|option| line.strip_prefix(option))?;
         Some(unquoted(value.trim_start_matches('=')))
     };
-    if let Some(file) = value(&["--requirement", "--constraint", "-r", "-c"]) {
+
+    if let Some(file) = option_value(&["--requirement", "--constraint", "-r", "-c"]) {
         return Some((joined(folder, file.trim_start_matches("file:")), BTreeSet::new()));
     }
+
     let is_path = !line.starts_with(['-', '#']) && (line.starts_with('.') || line.contains('/'));
-    let project = value(&["--editable", "-e"]).or_else(|| is_path.then(|| line.clone()))?;
+    let project = option_value(&["--editable", "-e"]).or_else(|| is_path.then(|| line.clone()))?;
     if project.contains("://") {
         return None;
     }

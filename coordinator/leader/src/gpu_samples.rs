@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use runyard_proto::v1::{Device, DeviceSample};
 
 /// Samples retained per device. Kept small because a fleet has thousands of devices.
-const READINGS: usize = 24;
+const READINGS_MAX: usize = 24;
 /// Minimum interval between retained samples.
-const APART_MS: u64 = 2_500;
+const INTERVAL_MS_MIN: u64 = 2_500;
 
 /// Recent samples of the devices that are assigned to workers, by device UUID.
 #[derive(Debug, Default)]
@@ -32,32 +32,35 @@ struct GpuTrendSample {
 impl GpuTrends {
     /// Records an agent's report on all devices of its node.
     pub(crate) fn take(&mut self, devices: &[Device]) {
-        let held = || devices.iter().filter(|device| !device.held_by.is_empty());
-        self.0.retain(|uuid, _| held().any(|device| device.uuid == *uuid));
-        for device in held() {
-            let Some(last) = &device.last else { continue };
+        let assigned_devices = || devices.iter().filter(|device| !device.held_by.is_empty());
+        self.0.retain(|uuid, _| assigned_devices().any(|device| device.uuid == *uuid));
+
+        for device in assigned_devices() {
+            let Some(sample) = &device.last else { continue };
             let trend = self.0.entry(device.uuid.clone()).or_default();
             if trend.worker != device.held_by {
                 // Preallocate, because automatic growth would allocate a third more.
-                let readings = VecDeque::with_capacity(READINGS);
+                let readings = VecDeque::with_capacity(READINGS_MAX);
                 *trend = GpuTrend { worker: device.held_by.clone(), readings };
             }
+
             // A sample older than the previous one is accepted: the node's clock was set back.
-            let is_early = |before: &GpuTrendSample| {
-                (before.at_ms..before.at_ms + APART_MS).contains(&last.at_ms)
+            let is_too_recent = |previous: &GpuTrendSample| {
+                (previous.at_ms..previous.at_ms + INTERVAL_MS_MIN).contains(&sample.at_ms)
             };
-            if trend.readings.back().is_some_and(is_early) {
+            if trend.readings.back().is_some_and(is_too_recent) {
                 continue;
             }
-            if trend.readings.len() == READINGS {
+
+            if trend.readings.len() == READINGS_MAX {
                 trend.readings.pop_front();
             }
             trend.readings.push_back(GpuTrendSample {
-                at_ms: last.at_ms,
-                utilization_ratio: last.utilization_ratio,
-                memory_used_bytes: last.memory_used_bytes,
-                temperature_celsius: last.temperature_celsius,
-                power_watts: last.power_watts,
+                at_ms: sample.at_ms,
+                utilization_ratio: sample.utilization_ratio,
+                memory_used_bytes: sample.memory_used_bytes,
+                temperature_celsius: sample.temperature_celsius,
+                power_watts: sample.power_watts,
             });
         }
     }
@@ -65,7 +68,7 @@ impl GpuTrends {
     /// Returns a device's samples under its current worker, oldest first.
     pub(crate) fn of(&self, uuid: &str) -> Vec<DeviceSample> {
         let readings = self.0.get(uuid).into_iter().flat_map(|trend| &trend.readings);
-        let told = readings.map(|reading| DeviceSample {
+        let samples = readings.map(|reading| DeviceSample {
             at_ms: reading.at_ms,
             utilization_ratio: reading.utilization_ratio,
             memory_used_bytes: reading.memory_used_bytes,
@@ -73,7 +76,7 @@ impl GpuTrends {
             power_watts: reading.power_watts,
             ..DeviceSample::default()
         });
-        told.collect()
+        samples.collect()
     }
 }
 
@@ -96,8 +99,8 @@ mod tests {
         let mut trends = GpuTrends::default();
         (1..=600).for_each(|second| trends.take(&[told(second, "d-1/train.1:0")]));
         let minute = trends.of("GPU-1");
-        assert_eq!(minute.len(), READINGS);
-        assert_eq!(trends.0["GPU-1"].readings.capacity(), READINGS);
+        assert_eq!(minute.len(), READINGS_MAX);
+        assert_eq!(trends.0["GPU-1"].readings.capacity(), READINGS_MAX);
         assert!(minute.is_sorted_by_key(|sample| sample.at_ms));
         assert!(minute[0].power_watts.is_some_and(|watts| watts > 500.0), "{minute:?}");
         trends.take(&[told(60, "d-1/train.1:0")]);

@@ -27,18 +27,21 @@ pub(crate) fn hang_policy(stage: &Stage) -> Option<Hang> {
 
 /// Returns the attempt's running workers if all are stalled and the hang is not recorded yet.
 pub fn stalled_workers(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     key: &AttemptKey,
 ) -> Option<Vec<(WorkerKey, NodeName)>> {
-    let (_, attempt) = watched(state, key).filter(|(_, it)| it.ongoing_hang().is_none())?;
+    let (_, attempt) =
+        watched_attempt(state, key).filter(|(_, attempt)| attempt.ongoing_hang().is_none())?;
+
     let mut stalled = Vec::new();
     for (rank, worker) in (0..).zip(&attempt.workers) {
         let key = WorkerKey { attempt: key.clone(), rank };
-        let report = live.worker(&key)?;
+        let report = soft_state.worker(&key)?;
         if report.result.as_ref().is_some_and(|result| result.succeeded) {
             continue;
         }
+
         // The last report of an unreachable node says nothing about the present.
         let is_current = state.nodes.get(&worker.node)?.liveness == Liveness::Ready;
         if !is_current || report.phase() != Phase::Running || report.progress() != Progress::Stalled
@@ -52,17 +55,21 @@ pub fn stalled_workers(
 
 /// Returns the command that records the hang, unless it ended while the evidence was collected.
 pub fn conclude(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     key: &AttemptKey,
     evidence: &HangEvidence,
 ) -> Option<Command> {
-    let stalled = stalled_workers(live, state, key)?;
-    let (stage, attempt) = watched(state, key)?;
+    let stalled = stalled_workers(soft_state, state, key)?;
+    let (stage, attempt) = watched_attempt(state, key)?;
     let policy = hang_policy(stage)?;
+
     let nodes = attempt.workers.iter().map(|worker| &worker.node);
-    let exited: Vec<_> = nodes.filter(|node| stalled.iter().all(|(_, it)| it != *node)).collect();
+    let exited: Vec<_> = nodes
+        .filter(|node| stalled.iter().all(|(_, stalled_node)| stalled_node != *node))
+        .collect();
     let diagnosis = diagnosis::diagnose(policy.after, evidence, &exited);
+
     // The hang counts against whichever kind of retry the stage allows.
     let only_failures = stage.retry.on.iter().eq(&[RetryOn::Failure]);
     let cause = if only_failures { Cause::Failure } else { Cause::Error };
@@ -71,22 +78,27 @@ pub fn conclude(
 }
 
 /// Returns the commands that clear the warnings of attempts that make progress again.
-pub fn clear_resumed(live: &LeaderSoftState, state: &State) -> Vec<Command> {
+pub fn clear_resumed(soft_state: &LeaderSoftState, state: &State) -> Vec<Command> {
     let has_resumed = |key: &&AttemptKey| {
-        let hung = watched(state, key).filter(|(_, attempt)| attempt.ongoing_hang().is_some());
-        let workers = hung.map_or(0, |(_, attempt)| attempt.workers.len() as u32);
-        (0..workers)
-            .filter_map(|rank| live.worker(&WorkerKey { attempt: (*key).clone(), rank }))
-            .any(|it| it.phase() == Phase::Running && it.progress() == Progress::Advancing)
+        let hung =
+            watched_attempt(state, key).filter(|(_, attempt)| attempt.ongoing_hang().is_some());
+        let worker_count = hung.map_or(0, |(_, attempt)| attempt.workers.len() as u32);
+        (0..worker_count)
+            .filter_map(|rank| soft_state.worker(&WorkerKey { attempt: (*key).clone(), rank }))
+            .any(|report| {
+                report.phase() == Phase::Running && report.progress() == Progress::Advancing
+            })
     };
     state.unsettled.iter().filter(has_resumed).cloned().map(Command::ClearHang).collect()
 }
 
 /// Returns a running attempt with its stage, if the stage is watched.
-fn watched<'a>(state: &'a State, key: &AttemptKey) -> Option<(&'a Stage, &'a Attempt)> {
+fn watched_attempt<'a>(state: &'a State, key: &AttemptKey) -> Option<(&'a Stage, &'a Attempt)> {
     let (task, attempt) = state.attempt(key)?;
     let run = state.run(&key.task.project, key.task.run()?)?;
     let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
-    let runs = attempt.started_at.is_some() && attempt.outcome.is_none() && attempt.stop.is_none();
-    (runs && state.records_diagnoses() && hang_policy(stage).is_some()).then_some((stage, attempt))
+    let is_running =
+        attempt.started_at.is_some() && attempt.outcome.is_none() && attempt.stop.is_none();
+    (is_running && state.records_diagnoses() && hang_policy(stage).is_some())
+        .then_some((stage, attempt))
 }

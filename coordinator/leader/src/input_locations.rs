@@ -33,11 +33,12 @@ impl InputLocations {
             Default::default()
         });
         *size = bytes;
-        nodes.retain(|known| known != node);
+        nodes.retain(|listed_node| listed_node != node);
         nodes.push_back(node.clone());
         if nodes.len() > NODES_MAX {
             nodes.pop_front();
         }
+
         if self.order.len() > INPUTS_MAX {
             self.order.pop_front().and_then(|oldest| self.inputs.remove(&oldest));
         }
@@ -48,13 +49,16 @@ impl InputLocations {
         if self.inputs.is_empty() {
             return;
         }
-        let mut given = BTreeSet::new();
+
+        let mut distinct_preferences = BTreeSet::new();
         // The tasks of a stage have the same inputs.
-        for alike in demands
+        for stage_demands in demands
             .chunk_by_mut(|a, b| a.key.parent == b.key.parent && a.key.project == b.key.project)
         {
             let mut preferred = BTreeMap::<NodeName, ByteSize>::new();
-            for input in state.tasks.get(&alike[0].key).into_iter().flat_map(|task| &task.inputs) {
+            for input in
+                state.tasks.get(&stage_demands[0].key).into_iter().flat_map(|task| &task.inputs)
+            {
                 let ResolvedSource::Tree(root) = &input.source else { continue };
                 let Some((bytes, nodes)) = self.inputs.get(root) else { continue };
                 for node in nodes {
@@ -62,11 +66,13 @@ impl InputLocations {
                     *sum = ByteSize(sum.0.saturating_add(*bytes));
                 }
             }
+
             if !preferred.is_empty()
-                && (given.len() < PREFERENCES_MAX || given.contains(&preferred))
+                && (distinct_preferences.len() < PREFERENCES_MAX
+                    || distinct_preferences.contains(&preferred))
             {
-                alike.iter_mut().for_each(|demand| demand.preferred.clone_from(&preferred));
-                given.insert(preferred);
+                stage_demands.iter_mut().for_each(|demand| demand.preferred.clone_from(&preferred));
+                distinct_preferences.insert(preferred);
             }
         }
     }

@@ -21,6 +21,7 @@ pub(crate) fn configure(stage: &Stage, spec: &mut WorkerSpec) {
         Launch::Deepspeed => spec.launcher = "deepspeed".into(),
         Launch::Mpi => spec.launcher = "mpi".into(),
     }
+
     if needs_gang_key(stage) {
         spec.secrets.push(GANG_KEY.into());
     }

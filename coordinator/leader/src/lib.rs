@@ -2,6 +2,16 @@
 //!
 //! The decision functions do no I/O, never wait and read no clock of their own. The server's controllers and agent sessions
 //! call them and propose the result; `tests/simulation` runs the same functions, through the re-exports at the crate root.
+//!
+//! | Subject | Modules |
+//! |---|---|
+//! | Starting a run | [`triggers`], [`run_policy`], [`reproduction`] |
+//! | Whether a task runs, and with which inputs | [`resolve`], [`preparation`], [`content_key`], [`cache_trust`], [`sweep`] |
+//! | Where it runs | [`scheduling`] |
+//! | What agents receive | [`push`], [`secrets`], [`routes`] |
+//! | What agents report | [`reports`], [`logs`], [`hangs`], [`soft_state`] |
+//! | Releases and deployments | [`release`], [`mod@deploy`] |
+//! | Upkeep of the cluster | [`session`], [`liveness`], [`upgrade`], [`membership`], [`retention`] |
 
 pub mod cache_trust;
 pub mod content_key;

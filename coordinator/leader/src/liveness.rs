@@ -16,44 +16,52 @@ use crate::upgrade;
 /// seconds.
 pub const RESET_MS: u64 = 1_600;
 /// An unreachable node that was last seen within this time is ready again.
-const BACK_MS: u64 = 2_000;
+const READY_AGAIN_MS: u64 = 2_000;
 /// Attempts at least this old get a longer timeout before they are declared lost.
 const OLD_ATTEMPT_MS: u64 = 3_600_000;
 const OLD_LOST_AFTER_MS: u64 = 1_800_000;
 /// Timeout for all workers of a gang to be prepared.
-const GANG_MS_MAX: u64 = 1_800_000;
+const GANG_PREPARE_MS_MAX: u64 = 1_800_000;
 /// Number of a deployment's newest revisions whose gateway statistics are retained after they end.
 const REVISIONS_SHOWN: u32 = 8;
 
 /// Returns the commands that follow from missed heartbeats and expired timeouts, at `now` on the
 /// state's elapsed clock.
-pub fn monitor(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
+pub fn monitor(soft_state: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
     let mut commands = Vec::new();
     for node in state.nodes.values() {
-        commands.extend(judge(live, now, node));
+        commands.extend(liveness_change(soft_state, now, node));
         if node.liveness == Liveness::Lost {
             // If this leader has never seen the node, count only its own tenure: the node may have
             // sent heartbeats to the previous leader.
-            let heard = live.silence(&node.name);
-            let silent_ms = heard.map_or_else(|| live.age_ms(), |heard| heard.silent_ms);
-            commands.extend(lose(state, live.timeouts(), now, node, silent_ms));
+            let silence = soft_state.silence(&node.name);
+            let silent_ms =
+                silence.map_or_else(|| soft_state.age_ms(), |silence| silence.silent_ms);
+            commands.extend(lose_expired_attempts(
+                state,
+                soft_state.timeouts(),
+                now,
+                node,
+                silent_ms,
+            ));
         }
     }
+
     commands.extend(maintenance::due_commands(state, now));
-    commands.extend(drain::evict(live, state, now));
+    commands.extend(drain::evict(soft_state, state, now));
     commands.extend(stop_timed_out_gangs(state, now));
-    commands.extend(upgrade::advance(live, state, now));
-    commands.extend(gangs::stop_gang_survivors(live, state, now));
+    commands.extend(upgrade::advance(soft_state, state, now));
+    commands.extend(gangs::stop_gang_survivors(soft_state, state, now));
     commands
 }
 
 /// Drops worker and revision reports that are no longer needed.
-pub fn forget(live: &LeaderSoftState, state: &State) {
+pub fn forget(soft_state: &LeaderSoftState, state: &State) {
     // Keep the reports of an unknown attempt, which may be newer than this view.
-    live.retain_worker_reports(|key| {
+    soft_state.retain_worker_reports(|key| {
         state.unsettled.contains(&key.attempt) || state.attempt(&key.attempt).is_none()
     });
-    live.retain_revision_reports(|key| needs_gateway_reports(state, key));
+    soft_state.retain_revision_reports(|key| needs_gateway_reports(state, key));
 }
 
 /// Returns whether gateway reports for a revision are still needed: it is active, or is one of the
@@ -64,6 +72,7 @@ fn needs_gateway_reports(state: &State, (project, name, number): &RevisionKey) -
     let Some(revision) = deployment.revision(*number) else {
         return deployment.revisions.last().is_none_or(|last| last.number < *number);
     };
+
     let newest = deployment.revisions.last().map_or(0, |last| last.number);
     revision.state.wants_replicas() || number.saturating_add(REVISIONS_SHOWN) > newest
 }
@@ -73,15 +82,16 @@ fn needs_gateway_reports(state: &State, (project, name, number): &RevisionKey) -
 fn stop_timed_out_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = Command> + '_ {
     state.unsettled.iter().filter_map(move |key| {
         let (_, attempt) = state.attempt(key)?;
-        let waits = attempt.outcome.is_none()
+        let is_preparing = attempt.outcome.is_none()
             && !attempt.go
             && attempt.after.is_none()
             && attempt.stop.is_none();
-        let late = attempt.had_room(state.clock, now).0 > GANG_MS_MAX;
-        (waits && late).then(|| {
+        let is_overdue = attempt.had_room(state.clock, now).0 > GANG_PREPARE_MS_MAX;
+
+        (is_preparing && is_overdue).then(|| {
             let reason = format!(
                 "timed out after {} min waiting for the gang to be prepared",
-                GANG_MS_MAX / 60_000
+                GANG_PREPARE_MS_MAX / 60_000
             );
             Command::StopAttempt(StopAttempt {
                 attempt: key.clone(),
@@ -97,57 +107,72 @@ fn stop_timed_out_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = 
 /// because a proposal was rejected for lack of space. Agents report each change only once, so the
 /// leader must ingest these reports again.
 pub fn unapplied_reports<'a>(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &'a State,
 ) -> Vec<(&'a NodeName, WorkerKey)> {
-    let mut untold = Vec::new();
+    let mut unapplied = Vec::new();
     for key in state.unsettled.iter() {
         let Some((_, attempt)) = state.attempt(key) else { continue };
         for (rank, worker) in attempt.workers.iter().enumerate() {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-            let Some(report) = live.worker(&worker_key) else { continue };
-            let ended = report.phase >= Phase::Finished as i32 && attempt.outcome.is_none();
-            let gone =
+            let Some(report) = soft_state.worker(&worker_key) else { continue };
+
+            let has_ended = report.phase >= Phase::Finished as i32 && attempt.outcome.is_none();
+            let is_released =
                 report.phase == Phase::Released as i32 && worker.phase != WorkerPhase::Released;
-            let step = worker.wedged.is_none() && ingest::step(&report, worker.phase).is_some();
-            let struck =
+            let has_advanced =
+                worker.wedged.is_none() && ingest::step(&report, worker.phase).is_some();
+            let has_device_fault =
                 !report.struck.is_empty() && attempt.outcome.is_none() && attempt.stop.is_none();
-            let saved = checkpoints::has_new_checkpoint_info(state, &worker_key, attempt, &report);
-            let idle = idle::follows(state, &worker_key, attempt, &report).is_some();
-            if ended || gone || step || struck || saved || idle {
-                untold.push((&worker.node, worker_key));
+            let has_new_checkpoint =
+                checkpoints::has_new_checkpoint_info(state, &worker_key, attempt, &report);
+            let has_idle_change = idle::follows(state, &worker_key, attempt, &report).is_some();
+
+            if has_ended
+                || is_released
+                || has_advanced
+                || has_device_fault
+                || has_new_checkpoint
+                || has_idle_change
+            {
+                unapplied.push((&worker.node, worker_key));
             }
         }
     }
-    untold
+    unapplied
 }
 
-fn judge(live: &LeaderSoftState, now: DurationMs, node: &Node) -> Option<Command> {
-    let timeouts = live.timeouts();
-    let since = now.0.saturating_sub(node.liveness_since.0);
-    let set =
+fn liveness_change(soft_state: &LeaderSoftState, now: DurationMs, node: &Node) -> Option<Command> {
+    let timeouts = soft_state.timeouts();
+    let in_liveness_ms = now.0.saturating_sub(node.liveness_since.0);
+    let change_to =
         |liveness| Some(Command::SetLiveness(SetLiveness { node: node.name.clone(), liveness }));
+
     match node.liveness {
         Liveness::Joined => None,
         Liveness::Ready => {
             // A node that a new leader has not seen yet gets a full timeout from the start of that
             // leadership.
-            let silent = match live.silence(&node.name) {
-                Some(heard) => {
-                    heard.silent_ms >= timeouts.unreachable_ms()
-                        || heard.reset_ms.is_some_and(|ms| ms >= RESET_MS)
+            let is_silent = match soft_state.silence(&node.name) {
+                Some(silence) => {
+                    silence.silent_ms >= timeouts.unreachable_ms()
+                        || silence.reset_ms.is_some_and(|ms| ms >= RESET_MS)
                 }
-                None => live.age_ms() >= timeouts.unreachable_ms(),
+                None => soft_state.age_ms() >= timeouts.unreachable_ms(),
             };
-            silent.then(|| set(Liveness::Unreachable)).flatten()
+            if is_silent { change_to(Liveness::Unreachable) } else { None }
         }
         Liveness::Unreachable => {
-            let back = live.session(&node.name).is_some()
-                && live.silence(&node.name).is_some_and(|heard| heard.silent_ms < BACK_MS);
-            match (back, since >= timeouts.lost_ms()) {
-                (true, _) => set(Liveness::Ready),
-                (false, true) => set(Liveness::Lost),
-                (false, false) => None,
+            let is_back = soft_state.session(&node.name).is_some()
+                && soft_state
+                    .silence(&node.name)
+                    .is_some_and(|silence| silence.silent_ms < READY_AGAIN_MS);
+            if is_back {
+                change_to(Liveness::Ready)
+            } else if in_liveness_ms >= timeouts.lost_ms() {
+                change_to(Liveness::Lost)
+            } else {
+                None
             }
         }
         // Only a new session revives a lost node.
@@ -158,33 +183,38 @@ fn judge(live: &LeaderSoftState, now: DurationMs, node: &Node) -> Option<Command
 /// Declares attempts on a lost node lost once their timeout expires, so that they can be replaced.
 /// `silent_ms` is how long this leader is certain not to have acknowledged a heartbeat from the
 /// node.
-fn lose(
+fn lose_expired_attempts(
     state: &State,
     timeouts: NodeTimeouts,
     now: DurationMs,
     node: &Node,
     silent_ms: u64,
 ) -> Vec<Command> {
-    let unheard = unreachable_for(node, timeouts, now);
-    let is_over = |key: &&WorkerKey| match state.lease_of(&key.attempt.task) {
+    let unreachable_ms = unreachable_for(node, timeouts, now);
+    let has_expired = |key: &&WorkerKey| match state.lease_of(&key.attempt.task) {
         // This includes finished attempts, whose processes may still be alive. The state alone does
         // not show when the node was last seen: a heartbeat may be acknowledged while the entry
         // that marks the node unreachable is being written.
         Some(lease) => {
-            let is_noted = state.attempt(&key.attempt).is_none_or(|(_, one)| one.lease_over);
-            !is_noted && unheard.min(silent_ms) >= lease.0
+            let is_recorded =
+                state.attempt(&key.attempt).is_none_or(|(_, attempt)| attempt.lease_over);
+            !is_recorded && unreachable_ms.min(silent_ms) >= lease.0
         }
         None => {
             !state.replaceable.contains_key(&key.attempt.task)
-                && lost_after(state, timeouts, key).is_some_and(|limit| unheard >= limit)
+                && lost_after(state, timeouts, key).is_some_and(|limit| unreachable_ms >= limit)
         }
     };
+
     node.workers
         .iter()
-        .filter(is_over)
+        .filter(has_expired)
         .map(|key| {
-            let reason =
-                format!("node {} was lost: no heartbeat for {} s", node.name, unheard / 1_000);
+            let reason = format!(
+                "node {} was lost: no heartbeat for {} s",
+                node.name,
+                unreachable_ms / 1_000
+            );
             Command::LoseAttempt(LoseAttempt { attempt: key.attempt.clone(), reason })
         })
         .collect()
@@ -199,13 +229,14 @@ pub fn replaceable_at(
     node: &Node,
     key: &WorkerKey,
 ) -> Option<(u64, u64)> {
-    let unheard = match node.liveness {
+    let unreachable_ms = match node.liveness {
         Liveness::Unreachable | Liveness::Lost => {
             unreachable_for(node, timeouts, state.clock.elapsed)
         }
         Liveness::Joined | Liveness::Ready => return None,
     };
-    let since = state.clock.wall.0.saturating_sub(unheard);
+
+    let since = state.clock.wall.0.saturating_sub(unreachable_ms);
     // An attempt is never lost before its node is.
     let limit = lost_after(state, timeouts, key)?.max(timeouts.lost_ms());
     Some((since, since.saturating_add(limit)))
@@ -213,13 +244,14 @@ pub fn replaceable_at(
 
 /// Returns the milliseconds since an unreachable or lost node became unreachable.
 fn unreachable_for(node: &Node, timeouts: NodeTimeouts, now: DurationMs) -> u64 {
-    let in_liveness = now.0.saturating_sub(node.liveness_since.0);
+    let in_liveness_ms = now.0.saturating_sub(node.liveness_since.0);
     if node.liveness != Liveness::Lost {
-        return in_liveness;
+        return in_liveness_ms;
     }
+
     // A leader with a shorter timeout may have marked the node lost, so never count more than the state has recorded.
-    let recorded = node.silent_since.map_or(u64::MAX, |since| now.0.saturating_sub(since.0));
-    in_liveness.saturating_add(timeouts.lost_ms()).min(recorded)
+    let recorded_ms = node.silent_since.map_or(u64::MAX, |since| now.0.saturating_sub(since.0));
+    in_liveness_ms.saturating_add(timeouts.lost_ms()).min(recorded_ms)
 }
 
 /// Returns the timeout after which the worker's attempt is declared lost, or `None` if the attempt
@@ -229,16 +261,18 @@ fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<
     if attempt.outcome.is_some() || attempt.number != task.newest() {
         return None;
     }
-    let set = match &key.attempt.task.parent {
+
+    let stage_limit = match &key.attempt.task.parent {
         Parent::Stage { run, .. } => state
             .run(&key.attempt.task.project, run)
             .and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()))
             .and_then(|stage| stage.lease.or(stage.lost_after)),
         Parent::Revision { .. } => None,
     };
+
     let age = attempt.had_room(state.clock, state.clock.elapsed).0;
     let default = if age < OLD_ATTEMPT_MS { timeouts.lost_ms() } else { OLD_LOST_AFTER_MS };
-    Some(set.map_or(default, |limit| limit.0))
+    Some(stage_limit.map_or(default, |limit| limit.0))
 }
 
 #[cfg(test)]
@@ -270,8 +304,8 @@ mod tests {
     /// Applies the decisions of a leader that has had no heartbeat for `silent_ms`. Returns the liveness of `n1`, and
     /// whether its attempt was given up.
     fn decide(env: &mut StateFixture, timeouts: NodeTimeouts, silent_ms: u64) -> (Liveness, bool) {
-        let live = LeaderSoftState::by(move || silent_ms).with_timeouts(timeouts);
-        let commands = monitor(&live, &env.state, env.state.clock.elapsed);
+        let soft_state = LeaderSoftState::by(move || silent_ms).with_timeouts(timeouts);
+        let commands = monitor(&soft_state, &env.state, env.state.clock.elapsed);
         let gave_up = commands.iter().any(|command| matches!(command, Command::LoseAttempt(_)));
         for command in commands {
             env.ok(command);
@@ -342,7 +376,7 @@ mod tests {
             env.pass(ms);
         }
         let lost = |env: &StateFixture, silent_ms| {
-            lose(
+            lose_expired_attempts(
                 &env.state,
                 NodeTimeouts::DEFAULT,
                 env.state.clock.elapsed,
@@ -354,8 +388,10 @@ mod tests {
         env.pass(300_000 - LOST_MS);
         assert_eq!(lost(&env, 299_999), [], "a heartbeat was confirmed since");
         let over = lost(&env, 300_000);
-        let [Command::LoseAttempt(lose)] = over.as_slice() else { panic!("{over:?}") };
-        assert_eq!(lose.attempt, attempt);
+        let [Command::LoseAttempt(lose_expired_attempts)] = over.as_slice() else {
+            panic!("{over:?}")
+        };
+        assert_eq!(lose_expired_attempts.attempt, attempt);
         env.ok(over[0].clone());
         assert_eq!(lost(&env, 300_000), [], "said once");
     }
@@ -378,7 +414,7 @@ mod tests {
                 env.pass(ms);
             }
             let lost = |env: &StateFixture| {
-                lose(
+                lose_expired_attempts(
                     &env.state,
                     NodeTimeouts::DEFAULT,
                     env.state.clock.elapsed,
@@ -393,8 +429,10 @@ mod tests {
                 env.pass(1);
             }
             let over = lost(&env);
-            let [Command::LoseAttempt(lose)] = over.as_slice() else { panic!("{over:?}") };
-            assert_eq!(lose.attempt, attempt);
+            let [Command::LoseAttempt(lose_expired_attempts)] = over.as_slice() else {
+                panic!("{over:?}")
+            };
+            assert_eq!(lose_expired_attempts.attempt, attempt);
         }
     }
 
@@ -403,10 +441,10 @@ mod tests {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         let node = &env.state.nodes[&"n1".parse::<NodeName>().expect("a name")];
-        let live = LeaderSoftState::by(|| 10 * UNREACHABLE_MS);
-        let judged = || judge(&live, env.state.clock.elapsed, node);
+        let soft_state = LeaderSoftState::by(|| 10 * UNREACHABLE_MS);
+        let judged = || liveness_change(&soft_state, env.state.clock.elapsed, node);
         assert!(judged().is_some(), "it was never heard");
-        live.record_hello(&node.name);
+        soft_state.record_hello(&node.name);
         assert_eq!(judged(), None);
     }
 
@@ -425,7 +463,7 @@ mod tests {
         env.place("gang-1/b", &["n1"]);
         // This machine's clock is months ahead of the state's, which must not trigger the timeout.
         assert_eq!(stop_timed_out_gangs(&env.state, env.state.clock.elapsed).count(), 0);
-        env.pass(GANG_MS_MAX);
+        env.pass(GANG_PREPARE_MS_MAX);
         // Only the gang times out. The single worker waits for no others.
         let late: Vec<_> = stop_timed_out_gangs(&env.state, env.state.clock.elapsed).collect();
         let [Command::StopAttempt(stop)] = late.as_slice() else { panic!("{late:?}") };

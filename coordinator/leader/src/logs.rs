@@ -9,11 +9,15 @@ use runyard_state::{SealChannel, State};
 use runyard_types::{NodeName, WorkerKey};
 use tonic::Status;
 
-/// Returns the released workers of `node` whose logs are incomplete and that are not in `has`, the
+/// Returns the released workers of `node` whose logs are incomplete and that are not in `on_agent`, the
 /// set that the agent still has.
-pub fn missing(state: &State, node: &NodeName, has: &BTreeSet<WorkerKey>) -> BTreeSet<WorkerKey> {
+pub fn missing(
+    state: &State,
+    node: &NodeName,
+    on_agent: &BTreeSet<WorkerKey>,
+) -> BTreeSet<WorkerKey> {
     workers_with_incomplete_logs(state)
-        .filter(|(key, _, worker)| worker.node == *node && !has.contains(key))
+        .filter(|(key, _, worker)| worker.node == *node && !on_agent.contains(key))
         .map(|(key, ..)| key)
         .collect()
 }
@@ -22,7 +26,7 @@ pub fn missing(state: &State, node: &NodeName, has: &BTreeSet<WorkerKey>) -> BTr
 /// since been completed. The attempt must have ended: a gang's attempt may outlive one worker, and
 /// its result says where the log ends.
 pub fn closable_lost_logs(state: &State, lost: &mut BTreeSet<WorkerKey>) -> Vec<WorkerKey> {
-    lost.retain(|key| state.worker(key).is_some_and(|(_, worker)| is_open(worker)));
+    lost.retain(|key| state.worker(key).is_some_and(|(_, worker)| has_open_log(worker)));
     let has_ended =
         |key: &&WorkerKey| state.worker(key).is_some_and(|(attempt, _)| attempt.outcome.is_some());
     lost.iter().filter(has_ended).cloned().collect()
@@ -40,12 +44,12 @@ pub fn workers_with_incomplete_logs(
                 (WorkerKey { attempt: key.clone(), rank }, attempt, worker)
             })
         })
-        .filter(|(_, _, worker)| is_open(worker))
+        .filter(|(_, _, worker)| has_open_log(worker))
 }
 
 /// Returns whether a worker is released with an incomplete log. If a worker still has a process or
 /// is in the desired set, its agent closes the log, either then or once the worker leaves the set.
-fn is_open(worker: &Worker) -> bool {
+fn has_open_log(worker: &Worker) -> bool {
     worker.phase == WorkerPhase::Released && !worker.log.complete
 }
 
@@ -57,27 +61,28 @@ fn is_open(worker: &Worker) -> bool {
 pub fn sealed<'a>(
     state: &'a State,
     node: &NodeName,
-    worker: &WorkerKey,
+    key: &WorkerKey,
     channel: SealChannel,
     request: &SealRequest,
 ) -> Result<ControlFlow<u64, &'a SealProgress>, Status> {
-    let run = worker.attempt.task.run();
-    if run.is_some_and(|run| state.is_archived(&worker.attempt.task.project, run)) {
+    let run = key.attempt.task.run();
+    if run.is_some_and(|run| state.is_archived(&key.attempt.task.project, run)) {
         // An archived run's logs are fully sealed. An agent that lost its state may repeat the
         // request.
         return Ok(ControlFlow::Break(request.to));
     }
-    let (_, known) = state
-        .worker(worker)
-        .ok_or_else(|| Status::not_found(format!("worker {worker} not found")))?;
-    if known.node != *node {
-        return Err(Status::permission_denied(format!("worker {worker} is not on node {node}")));
+
+    let (_, worker) =
+        state.worker(key).ok_or_else(|| Status::not_found(format!("worker {key} not found")))?;
+    if worker.node != *node {
+        return Err(Status::permission_denied(format!("worker {key} is not on node {node}")));
     }
-    let sealed = match channel {
-        SealChannel::Log => &known.log,
-        SealChannel::Metrics => &known.metrics,
+
+    let progress = match channel {
+        SealChannel::Log => &worker.log,
+        SealChannel::Metrics => &worker.metrics,
     };
     // Sealing is idempotent: a repeated request returns the current offset.
-    let is_repeated = request.to <= sealed.to && (sealed.complete || !request.last);
-    Ok(if is_repeated { ControlFlow::Break(sealed.to) } else { ControlFlow::Continue(sealed) })
+    let is_repeated = request.to <= progress.to && (progress.complete || !request.last);
+    Ok(if is_repeated { ControlFlow::Break(progress.to) } else { ControlFlow::Continue(progress) })
 }

@@ -11,18 +11,18 @@ pub fn allows_two(state: &State, members: &Members) -> bool {
         peer.removed
             || peer.replacement.as_ref().is_some_and(|replacement| replacement.by.is_some())
     };
-    let only = match members.voters.as_slice() {
-        [only] => state.peers.get(only),
+    let sole_voter = match members.voters.as_slice() {
+        [id] => state.peers.get(id),
         _ => None,
     };
-    state.settings.allows_two || only.is_some_and(is_leaving)
+    state.settings.allows_two || sole_voter.is_some_and(is_leaving)
 }
 
 /// Returns each replacement coordinator that has joined, with the command that removes the peer it
 /// replaces.
 pub fn joined_replacement_peers(state: &State) -> impl Iterator<Item = (u64, RemovePeer)> {
-    let staying = state.peers.iter().filter(|(_, peer)| !peer.removed);
-    staying.filter_map(|(id, peer)| {
+    let current_peers = state.peers.iter().filter(|(_, peer)| !peer.removed);
+    current_peers.filter_map(|(id, peer)| {
         let replacement = peer.replacement.as_ref()?;
         let principal = replacement.principal.clone();
         Some((replacement.by?, RemovePeer { peer: *id, principal }))
@@ -32,9 +32,9 @@ pub fn joined_replacement_peers(state: &State) -> impl Iterator<Item = (u64, Rem
 /// Returns the completed replacements, in the format of `joined_replacement_peers`. A replacement is complete
 /// once the new peer is a voter, or is a learner and the old peer is not a voter either.
 pub fn replaced_peers(state: &State, members: &Members) -> Vec<(u64, RemovePeer)> {
-    let votes = |peer: u64| members.voters.contains(&peer);
-    let has_place = |(by, remove): &(u64, RemovePeer)| {
-        votes(*by) || (members.learners.contains(by) && !votes(remove.peer))
+    let is_voter = |peer: u64| members.voters.contains(&peer);
+    let is_complete = |(new_peer, removal): &(u64, RemovePeer)| {
+        is_voter(*new_peer) || (members.learners.contains(new_peer) && !is_voter(removal.peer))
     };
-    joined_replacement_peers(state).filter(has_place).collect()
+    joined_replacement_peers(state).filter(is_complete).collect()
 }

@@ -10,7 +10,7 @@ use runyard_types::DurationMs;
 pub const HEARTBEAT_MS: u64 = 2_000;
 
 /// Two heartbeat intervals plus a second of delay. Agents also need up to this long to reach a new leader.
-const MIN: DurationMs = DurationMs(2 * HEARTBEAT_MS + 1_000);
+const TIMEOUT_MIN: DurationMs = DurationMs(2 * HEARTBEAT_MS + 1_000);
 const UNREACHABLE_AFTER_MAX: DurationMs = DurationMs(600_000);
 const LOST_AFTER_MAX: DurationMs = DurationMs(86_400_000);
 
@@ -36,11 +36,12 @@ impl NodeTimeouts {
     ) -> Result<Self, NodeTimeoutError> {
         let unreachable_after = unreachable_after.unwrap_or(Self::DEFAULT.unreachable_after);
         let lost_after = lost_after.unwrap_or(Self::DEFAULT.lost_after);
-        if unreachable_after < MIN {
+
+        if unreachable_after < TIMEOUT_MIN {
             Err(NodeTimeoutError::UnreachableTooShort(unreachable_after))
         } else if unreachable_after > UNREACHABLE_AFTER_MAX {
             Err(NodeTimeoutError::UnreachableTooLong(unreachable_after))
-        } else if lost_after < MIN {
+        } else if lost_after < TIMEOUT_MIN {
             Err(NodeTimeoutError::LostTooShort(lost_after))
         } else if lost_after > LOST_AFTER_MAX {
             Err(NodeTimeoutError::LostTooLong(lost_after))
@@ -103,7 +104,7 @@ impl NodeTimeoutError {
                 ("--node-lost-after or RUNYARD_NODE_LOST_AFTER", LOST_AFTER_MAX, default.lost_after)
             }
         };
-        format!("set {setting} to between {MIN} and {max}; the default is {default}")
+        format!("set {setting} to between {TIMEOUT_MIN} and {max}; the default is {default}")
     }
 }
 

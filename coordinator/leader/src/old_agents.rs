@@ -14,8 +14,8 @@ pub(crate) const PIPELINE_REFUSAL: &str = "echo 'the agent on this node is too o
     `runyard nodes upgrade`, then retry the run' >&2; exit 1";
 
 /// Marks the nodes whose agents cannot run forks or the newer pipeline features.
-pub fn mark_old_agents(live: &LeaderSoftState, fleet: &mut ClusterSnapshot) {
-    for (name, capabilities) in live.old_agents() {
+pub fn mark_old_agents(soft_state: &LeaderSoftState, fleet: &mut ClusterSnapshot) {
+    for (name, capabilities) in soft_state.old_agents() {
         if let Some(node) = fleet.nodes.get_mut(&name) {
             node.refuses_forks = !capabilities.cache_scopes;
             node.has_old_agent = !capabilities.new_pipelines;
@@ -35,11 +35,21 @@ pub fn refuse_unstarted_workers(set: &mut wire::DesiredSet, capabilities: AgentC
         } else {
             continue;
         };
+
         let wire::WorkerSpec { run, stage, task, attempt, rank, nnodes, devices, .. } =
             std::mem::take(spec);
-        let (command, rest) = (refusal.to_owned(), Default::default());
-        *spec =
-            wire::WorkerSpec { run, stage, task, attempt, rank, nnodes, devices, command, ..rest };
+        let command = refusal.to_owned();
+        *spec = wire::WorkerSpec {
+            run,
+            stage,
+            task,
+            attempt,
+            rank,
+            nnodes,
+            devices,
+            command,
+            ..Default::default()
+        };
     }
 }
 
@@ -49,6 +59,7 @@ pub fn hide_serving_features(set: &mut wire::DesiredSet, capabilities: AgentCapa
     if capabilities.new_pipelines {
         return;
     }
+
     set.routes.retain(|route| !route.requires_key);
     let prefixes = ["RUNYARD_DEPLOYMENT_", "RUNYARD_REVISION_"];
     for spec in set.workers.iter_mut().filter_map(|worker| worker.spec.as_mut()) {
@@ -64,6 +75,7 @@ pub(crate) fn allow_links(state: &State, set: &mut wire::DesiredSet) {
     if set.workers.is_empty() || !state.supports_links() {
         return;
     }
+
     let has_old_agent = state.nodes.values().any(|node| node.version.starts_with("0.1."));
     for spec in set.workers.iter_mut().filter_map(|worker| worker.spec.as_mut()) {
         spec.keep_links = spec.pipeline_version >= 2 || !has_old_agent;

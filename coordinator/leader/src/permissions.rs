@@ -13,14 +13,16 @@ pub fn check_owner_may_submit(state: &State, run: &Run) -> Result<(), String> {
     if !state.records_retrying_user() {
         return Ok(());
     }
-    state.check_owner_has_role(run, Role::Submitter).map_err(|lacks| {
-        let (owner, name) = (run.owner(), &run.name);
-        let again = match state.users.get(owner) {
+
+    state.check_owner_has_role(run, Role::Submitter).map_err(|problem| {
+let owner = run.owner();
+let name = &run.name;
+        let restore_flags = match state.users.get(owner) {
             Some(user) if user.disabled => "--enable".to_owned(),
             _ => format!("--role submitter --project {}", run.project),
         };
         format!(
-            "{lacks}; an admin can restore access with `runyard user set {owner} {again}`, or another user \
+            "{problem}; an admin can restore access with `runyard user set {owner} {restore_flags}`, or another user \
              can take over the run with `runyard cancel {name}`, then `runyard retry {name}`"
         )
     })

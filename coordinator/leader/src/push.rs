@@ -20,17 +20,17 @@ const SET_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (1 << 20);
 
 /// How long to delay an update that only removes workers. The delay costs the agent nothing, and
 /// lets the update be coalesced with the next one.
-const GONE_HELD_MS: u64 = 20;
+const REMOVAL_DELAY_MS: u64 = 20;
 /// How often to check whether a stopping replica has drained.
 const DRAIN_POLL_MS: u64 = 100;
 
 /// Tracks what a node has been sent in its current session.
 #[derive(Debug, Default)]
 pub struct PushState {
-    sent: Option<Vec<u8>>,
-    made_of: Option<DesiredSetInputs>,
+    sent_fingerprint: Option<Vec<u8>>,
+    last_inputs: Option<DesiredSetInputs>,
     /// The workers that the node has been sent.
-    told: BTreeSet<(String, String)>,
+    sent_workers: BTreeSet<(String, String)>,
     drains: ReplicaDrains,
     /// When to check again for a delayed update: one that only removes workers, or a replica's stop.
     pub held_ms: Option<u64>,
@@ -41,37 +41,41 @@ impl PushState {
     /// `now_ms` must come from a monotonic clock.
     pub fn next(
         &mut self,
-        live: &LeaderSoftState,
+        soft_state: &LeaderSoftState,
         view: &StateView,
         generation: u64,
         node: &NodeName,
         now_ms: u64,
     ) -> Option<DesiredSet> {
-        let basis = DesiredSetInputs::of(&view.state, node);
-        if basis == self.made_of && basis.is_some() {
+        let inputs = DesiredSetInputs::for_node(&view.state, node);
+        if inputs == self.last_inputs && inputs.is_some() {
             self.held_ms = None;
             return None;
         }
-        let both = basis.as_ref().zip(self.made_of.as_ref());
-        let only_gone = both.is_some_and(|(basis, before)| basis.only_removes_workers(before));
-        if only_gone && *self.held_ms.get_or_insert(now_ms + GONE_HELD_MS) > now_ms {
+
+        let current_and_last = inputs.as_ref().zip(self.last_inputs.as_ref());
+        let only_removes =
+            current_and_last.is_some_and(|(inputs, before)| inputs.only_removes_workers(before));
+        if only_removes && *self.held_ms.get_or_insert(now_ms + REMOVAL_DELAY_MS) > now_ms {
             // Check again at the next state change or at `held_ms`.
             return None;
         }
+
         self.held_ms = None;
-        self.made_of = basis;
+        self.last_inputs = inputs;
         let mut set = desired_set::desired_set(&view.state, view.index, generation, node);
-        if self.drains.withhold(&mut set, (live, &view.state), node, now_ms) {
+        if self.drains.withhold(&mut set, soft_state, &view.state, node, now_ms) {
             self.held_ms = Some(now_ms + DRAIN_POLL_MS);
         }
-        let left_out = desired_set::bound(&mut set, &mut self.told, SET_BYTES_MAX);
-        if left_out > 0 {
-            tracing::debug!(%node, left_out, "node's desired set reached its size limit; deferring the rest");
+        let omitted = desired_set::bound(&mut set, &mut self.sent_workers, SET_BYTES_MAX);
+        if omitted > 0 {
+            tracing::debug!(%node, left_out = omitted, "node's desired set reached its size limit; deferring the rest");
         }
-        let form = desired_set::fingerprint(&mut set);
-        let is_news = self.sent.as_ref() != Some(&form);
-        is_news.then(|| {
-            self.sent = Some(form);
+
+        let fingerprint = desired_set::fingerprint(&mut set);
+        let has_changed = self.sent_fingerprint.as_ref() != Some(&fingerprint);
+        has_changed.then(|| {
+            self.sent_fingerprint = Some(fingerprint);
             set
         })
     }
@@ -89,11 +93,12 @@ struct DesiredSetInputs {
 
 impl DesiredSetInputs {
     /// Collects the inputs for a node. Returns `None` if its set depends on deployments.
-    fn of(state: &State, name: &NodeName) -> Option<Self> {
+    fn for_node(state: &State, name: &NodeName) -> Option<Self> {
         let node = state.nodes.get(name)?;
         if !node.gateway.is_empty() && !state.deployments.is_empty() {
             return None;
         }
+
         let mut nodes = vec![Arc::clone(node)];
         let mut tasks = Vec::with_capacity(node.workers.len());
         for key in &node.workers {
@@ -114,24 +119,25 @@ impl DesiredSetInputs {
     /// `before`, and has nothing that awaits an update: no stop and no gang worker. A prefetched
     /// worker needs no update in order to start.
     fn only_removes_workers(&self, before: &Self) -> bool {
-        let (Some(node), Some(known)) = (self.nodes.first(), before.nodes.first()) else {
+        let (Some(node), Some(node_before)) = (self.nodes.first(), before.nodes.first()) else {
             return false;
         };
-        let waits = |task: &Arc<Task>| {
-            task.attempts.iter().any(|one| one.stop.is_some() || one.workers.len() > 1)
+
+        let awaits_update = |task: &Arc<Task>| {
+            task.attempts.iter().any(|attempt| attempt.stop.is_some() || attempt.workers.len() > 1)
         };
-        node.orphans == known.orphans
-            && node.workers.iter().all(|key| known.workers.contains(key))
-            && !self.tasks.iter().any(waits)
+        node.orphans == node_before.orphans
+            && node.workers.iter().all(|key| node_before.workers.contains(key))
+            && !self.tasks.iter().any(awaits_update)
     }
 }
 
 impl PartialEq for DesiredSetInputs {
     /// Compares by pointer identity, because any change creates a new `Arc`.
     fn eq(&self, other: &Self) -> bool {
-        fn same<T>(one: &[Arc<T>], other: &[Arc<T>]) -> bool {
-            one.len() == other.len() && one.iter().zip(other).all(|(a, b)| Arc::ptr_eq(a, b))
+        fn all_ptr_eq<T>(a: &[Arc<T>], b: &[Arc<T>]) -> bool {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| Arc::ptr_eq(a, b))
         }
-        same(&self.nodes, &other.nodes) && same(&self.tasks, &other.tasks)
+        all_ptr_eq(&self.nodes, &other.nodes) && all_ptr_eq(&self.tasks, &other.tasks)
     }
 }

@@ -25,23 +25,30 @@ impl ReplicaDrains {
     pub(crate) fn withhold(
         &mut self,
         set: &mut DesiredSet,
-        (live, state): (&LeaderSoftState, &State),
+        soft_state: &LeaderSoftState,
+        state: &State,
         node: &NodeName,
         now_ms: u64,
     ) -> bool {
-        let (before, all) = (std::mem::take(&mut self.0), set.tombstones.len());
+        let previous_deadlines = std::mem::take(&mut self.0);
+        let tombstone_count = set.tombstones.len();
+
         for key in state.nodes.get(node).into_iter().flat_map(|node| &node.workers) {
             let Some((address, drain_ms)) = stopping_replica(state, key) else { continue };
-            let first = now_ms.saturating_add(drain_ms).saturating_add(ROUTE_DELAY_MS);
-            let deadline = before.get(key).copied().unwrap_or(first);
-            let drains = now_ms < deadline && is_in_use(live, state, &address);
-            self.0.insert(key.clone(), if drains { deadline } else { 0 });
-            if drains {
-                let (project, key) = (key.attempt.task.project.as_str(), key.to_string());
-                set.tombstones.retain(|it| it.project != project || it.key != key);
+            let new_deadline = now_ms.saturating_add(drain_ms).saturating_add(ROUTE_DELAY_MS);
+            let deadline = previous_deadlines.get(key).copied().unwrap_or(new_deadline);
+            let is_draining = now_ms < deadline && is_in_use(soft_state, state, &address);
+
+            self.0.insert(key.clone(), if is_draining { deadline } else { 0 });
+            if is_draining {
+                let project = key.attempt.task.project.as_str();
+                let key = key.to_string();
+                set.tombstones
+                    .retain(|tombstone| tombstone.project != project || tombstone.key != key);
             }
         }
-        set.tombstones.len() < all
+
+        set.tombstones.len() < tombstone_count
     }
 }
 
@@ -51,6 +58,7 @@ fn stopping_replica(state: &State, key: &WorkerKey) -> Option<(String, u64)> {
     let Parent::Revision { deployment, revision } = &task.parent else { return None };
     let (_, attempt) = state.attempt(&key.attempt)?;
     let spec = &state.deployment(&task.project, deployment)?.revision(*revision)?.spec;
+
     let is_running =
         attempt.outcome.is_none() && attempt.workers.first()?.phase == WorkerPhase::Running;
     if attempt.stop.is_none() || !is_running || spec.protocol == Protocol::None {
@@ -61,9 +69,9 @@ fn stopping_replica(state: &State, key: &WorkerKey) -> Option<(String, u64)> {
 
 /// A gateway that is cut off keeps its last routes, so its last report counts until it is lost. A
 /// new leader first lets the gateways report. Those of release 0.1.0 never do.
-fn is_in_use(live: &LeaderSoftState, state: &State, address: &str) -> bool {
-    let is_new_leader = live.age_ms() < RECONNECT_TIMEOUT_MS;
-    live.serving(|memory| {
+fn is_in_use(soft_state: &LeaderSoftState, state: &State, address: &str) -> bool {
+    let is_new_leader = soft_state.age_ms() < RECONNECT_TIMEOUT_MS;
+    soft_state.serving(|memory| {
         routes::gateways(state).any(|node| {
             let in_use = memory.replicas_in_use.get(&node.name);
             in_use.map_or(is_new_leader, |in_use| in_use.contains(address))

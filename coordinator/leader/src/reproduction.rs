@@ -26,8 +26,8 @@ pub fn reproducing_run(
     task: &Task,
     version: Ancestor,
 ) -> Result<Run, String> {
-    let own = task.stage.clone().ok_or_else(|| format!("{} has no stage", task.key))?;
-    let mut pipeline = needed_stages(run, &own);
+    let producer = task.stage.clone().ok_or_else(|| format!("{} has no stage", task.key))?;
+    let mut pipeline = needed_stages(run, &producer);
     let mut reproduction = Reproduction {
         version,
         original_run: run.name.clone(),
@@ -35,66 +35,76 @@ pub fn reproducing_run(
         git_commits: BTreeMap::new(),
         trials: BTreeMap::new(),
     };
-    let (ranks, scored) = (ranks_used(&pipeline), scores_used(&pipeline));
+
+    let trial_counts = best_trial_counts(&pipeline);
+    let scored_sweeps = sweeps_with_used_score(&pipeline);
     for stage in pipeline.stages.iter_mut().filter(|stage| stage.preparation.is_none()) {
-        let tasks = match (stage.name == own, ranks.get(&stage.name)) {
+        let tasks = match (stage.name == producer, trial_counts.get(&stage.name)) {
             (true, _) => vec![task],
             (false, Some(count)) => best_trials(state, run, &stage.name, *count),
-            (false, None) => {
-                state.stage_tasks(&run.project, &run.name, &stage.name).map(|it| &**it).collect()
-            }
+            (false, None) => state
+                .stage_tasks(&run.project, &run.name, &stage.name)
+                .map(|task| &**task)
+                .collect(),
         };
-        let Some(first) = tasks.first() else { continue };
-        let commits = first.git_commits().map(|(key, commit)| (key.clone(), commit.clone()));
+        let Some(first_task) = tasks.first() else { continue };
+
+        let commits = first_task.git_commits().map(|(key, commit)| (key.clone(), commit.clone()));
         reproduction.git_commits.extend(commits);
-        stage.image = first.image().cloned().or(stage.image.take());
+        stage.image = first_task.image().cloned().or(stage.image.take());
         stage.outputs.values_mut().for_each(|output| output.register = None);
-        fix_models(state, run, stage, first)?;
-        if let Some(trials) = repeat_trials(stage, &tasks, &scored) {
+        pin_model_versions(state, run, stage, first_task)?;
+        if let Some(trials) = repeat_trials(stage, &tasks, &scored_sweeps) {
             reproduction.trials.insert(stage.name.clone(), trials);
         }
     }
+
     keep_recorded(&mut pipeline, |stage| {
         let task = state.result_task(run, stage)?;
         (task.state == TaskState::Succeeded).then(|| &*task.result)
     });
 
-    let mut again = run.clone();
-    let sources = || pipeline.stages.iter().flat_map(|it| it.inputs.values()).map(|it| &it.source);
-    again
-        .files
-        .retain(|path, _| sources().any(|it| matches!(it, Source::File(own) if own == path)));
-    again.pinned.retain(|source, _| sources().any(|it| it.to_string() == *source));
-    again.readers = param_receivers(run, &pipeline);
-    again.params.retain(|name, _| again.readers.contains_key(name.as_str()));
-    again.policy = RunPolicy {
+    let mut rerun = run.clone();
+    let sources = || {
+        let inputs = pipeline.stages.iter().flat_map(|stage| stage.inputs.values());
+        inputs.map(|input| &input.source)
+    };
+    rerun.files.retain(|path, _| {
+        sources().any(|source| matches!(source, Source::File(file) if file == path))
+    });
+    rerun.pinned.retain(|pinned, _| sources().any(|source| source.to_string() == *pinned));
+    rerun.readers = param_receivers(run, &pipeline);
+    rerun.params.retain(|name, _| rerun.readers.contains_key(name.as_str()));
+    rerun.policy = RunPolicy {
         no_promote: Some(format!("the run reproduces {}", reproduction.version)),
         reproduces: Some(Box::new(reproduction)),
         ..RunPolicy::default()
     };
-    again.pipeline = Arc::new(pipeline);
-    Ok(again)
+    rerun.pipeline = Arc::new(pipeline);
+    Ok(rerun)
 }
 
-/// Returns a pipeline of `own` and the stages whose results it used. Their conditions held, so they
+/// Returns a pipeline of `producer` and the stages whose results it used. Their conditions held, so they
 /// are dropped.
-fn needed_stages(run: &Run, own: &StageName) -> Pipeline {
+fn needed_stages(run: &Run, producer: &StageName) -> Pipeline {
     let mut pipeline =
         Pipeline { concurrency: None, notify: Vec::new(), ..(*run.pipeline).clone() };
     pipeline.stages.iter_mut().for_each(|stage| stage.condition = None);
-    let mut kept = BTreeSet::from([own.clone()]);
-    let succeeded = |name: &StageName| run.stages.get(name).is_some_and(|it| it.is_success());
-    kept.extend(pipeline.lenders(&kept).into_iter().filter(succeeded));
-    kept.extend(pipeline.preparations_of(&kept));
-    pipeline.retain_stages(&kept);
+
+    let mut needed = BTreeSet::from([producer.clone()]);
+    let succeeded =
+        |name: &StageName| run.stages.get(name).is_some_and(|progress| progress.is_success());
+    needed.extend(pipeline.lenders(&needed).into_iter().filter(succeeded));
+    needed.extend(pipeline.preparations_of(&needed));
+    pipeline.retain_stages(&needed);
     pipeline
 }
 
-/// Returns for each parameter the stages of `part` that received it in `run`. `part` cannot tell,
+/// Returns for each parameter the stages of `reduced` that received it in `run`. `reduced` cannot tell,
 /// because it lacks the conditions and the other stages that mentioned a parameter.
-fn param_receivers(run: &Run, part: &Pipeline) -> BTreeMap<Name, BTreeSet<StageName>> {
+fn param_receivers(run: &Run, reduced: &Pipeline) -> BTreeMap<Name, BTreeSet<StageName>> {
     let mut receivers: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for stage in part.stages.iter().filter_map(|stage| run.pipeline.stage(stage.name.as_str())) {
+    for stage in reduced.stages.iter().filter_map(|stage| run.pipeline.stage(stage.name.as_str())) {
         for name in visible_params(run, stage).into_keys() {
             receivers.entry(name).or_default().insert(stage.name.clone());
         }
@@ -103,7 +113,7 @@ fn param_receivers(run: &Run, part: &Pipeline) -> BTreeMap<Name, BTreeSet<StageN
 }
 
 /// Returns the sweeps whose `best.value` a variable of the pipeline reads.
-fn scores_used(pipeline: &Pipeline) -> BTreeSet<String> {
+fn sweeps_with_used_score(pipeline: &Pipeline) -> BTreeSet<String> {
     let mut sweeps = BTreeSet::new();
     let texts = pipeline.stages.iter().flat_map(|stage| stage.env.values());
     for template in texts.filter_map(|text| Template::parse(text).ok()) {
@@ -117,15 +127,15 @@ fn scores_used(pipeline: &Pipeline) -> BTreeSet<String> {
 }
 
 /// Returns for each sweep how many of its best trials the pipeline uses.
-fn ranks_used(pipeline: &Pipeline) -> BTreeMap<StageName, u32> {
+fn best_trial_counts(pipeline: &Pipeline) -> BTreeMap<StageName, u32> {
     let sweeps = pipeline.stages.iter().filter(|stage| stage.tune.is_some());
-    let mut ranks: BTreeMap<_, _> = sweeps.map(|stage| (stage.name.clone(), 1)).collect();
+    let mut counts: BTreeMap<_, _> = sweeps.map(|stage| (stage.name.clone(), 1)).collect();
     for input in pipeline.stages.iter().flat_map(|stage| stage.inputs.values()) {
         if let Source::TopTrials { stage, count, .. } = &input.source {
-            ranks.entry(stage.clone()).and_modify(|most| *most = (*most).max(*count));
+            counts.entry(stage.clone()).and_modify(|highest| *highest = (*highest).max(*count));
         }
     }
-    ranks
+    counts
 }
 
 fn best_trials<'a>(state: &'a State, run: &'a Run, stage: &StageName, count: u32) -> Vec<&'a Task> {
@@ -136,36 +146,48 @@ fn best_trials<'a>(state: &'a State, run: &'a Run, stage: &StageName, count: u32
     complete.zip(0..count).map(|(trial, _)| trial.task).collect()
 }
 
-/// Makes a sweep run only the points of `trials`, and its confirmation runs if it is in `scored`,
+/// Makes a sweep run only the points of `trials`, and its confirmation runs if it is in `scored_sweeps`,
 /// because its `best.value` is their mean. Returns `None` for any other stage.
 fn repeat_trials(
     stage: &mut Stage,
     trials: &[&Task],
-    scored: &BTreeSet<String>,
+    scored_sweeps: &BTreeSet<String>,
 ) -> Option<Vec<OriginalTrial>> {
     let tune = stage.tune.as_mut()?;
     tune.start_with = trials.iter().map(|task| StartWith::Point(task.point())).collect();
     tune.trials = u32::try_from(trials.len()).ok()?;
     tune.method = TuneMethod::Random;
-    if !scored.contains(stage.name.as_str()) {
+    if !scored_sweeps.contains(stage.name.as_str()) {
         tune.confirm = 0;
     }
-    (tune.early_stop, tune.gpu_time_budget) = (None, None);
+    tune.early_stop = None;
+    tune.gpu_time_budget = None;
+
     let original =
         |task: &&Task| Some(OriginalTrial { number: task.key.index?, seed: task.trial()?.seed });
     trials.iter().map(original).collect()
 }
 
 /// Replaces the aliases in a stage's `model://` inputs by the versions that `task` read.
-fn fix_models(state: &State, run: &Run, stage: &mut Stage, task: &Task) -> Result<(), String> {
+fn pin_model_versions(
+    state: &State,
+    run: &Run,
+    stage: &mut Stage,
+    task: &Task,
+) -> Result<(), String> {
     for (name, input) in &mut stage.inputs {
         let pinned = run.pin_for(&stage.name, &input.source).map(|pin| pin.number);
         let Source::Model(reference) = &mut input.source else { continue };
         let by_content = || {
-            let read = task.inputs.iter().find(|input| input.name == name.as_str())?;
+            let resolved_input = task.inputs.iter().find(|input| input.name == name.as_str())?;
             let mut versions = state.model(&run.project, &reference.name)?.versions.iter().rev();
-            Some(versions.find(|it| read.source == ResolvedSource::Tree(it.root))?.number)
+            Some(
+                versions
+                    .find(|version| resolved_input.source == ResolvedSource::Tree(version.root))?
+                    .number,
+            )
         };
+
         let number = pinned.or_else(by_content).ok_or_else(|| {
             format!("{} does not record which version of {reference} it read", task.key)
         })?;

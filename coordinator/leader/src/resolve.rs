@@ -37,15 +37,16 @@ pub fn task_readiness(
     task: &Task,
 ) -> Result<TaskReadiness, (Cause, String)> {
     if let Some(reason) = &run.cancelled {
-        let (cause, reason) = (Cause::Cancelled, reason.clone());
-        return Ok(TaskReadiness::Is(Resolution::Fail { cause, reason }));
+        let reason = reason.clone();
+        return Ok(TaskReadiness::Is(Resolution::Fail { cause: Cause::Cancelled, reason }));
     }
+
     let env = TaskEnv { state, run, stage, task };
     // A reference task belongs to its gate and a trial to its sweep, which have already checked the
     // skip conditions.
     if task.variant.is_none()
         && task.trial().is_none()
-        && let Some(reason) = skipped(run, stage, &env)?
+        && let Some(reason) = skip_reason(run, stage, &env)?
     {
         return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
     }
@@ -59,17 +60,18 @@ pub fn task_readiness(
     if run.missing_approval(stage, task).is_some() {
         return Ok(TaskReadiness::Is(Resolution::RequestApproval));
     }
-    let inputs = inputs(state, run, stage, task)?;
+
+    let inputs = resolve_inputs(state, run, stage, task)?;
     // The state cannot resolve an image's tag or a git branch, or fingerprint a sweep's mounts.
     let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });
     let is_sweep = task.sweep().is_some();
     let needs_lookup = stage.image.is_some()
         || git_requirements::are_pinned(run, stage)
         || is_sweep && inputs.iter().any(is_mount);
-    Ok(match (is_sweep || stage_spec::runs_on_coordinator(stage)) && !needs_lookup {
-        true => TaskReadiness::Is(Resolution::Begin { inputs }),
-        false => TaskReadiness::Runs(inputs),
-    })
+    if (is_sweep || stage_spec::runs_on_coordinator(stage)) && !needs_lookup {
+        return Ok(TaskReadiness::Is(Resolution::Begin { inputs }));
+    }
+    Ok(TaskReadiness::Runs(inputs))
 }
 
 /// Evaluates the environment variables of a task that will run.
@@ -82,38 +84,46 @@ pub fn variables(
     stage: &Stage,
     task: &Task,
 ) -> Result<BTreeMap<String, String>, (Cause, String)> {
-    let own = TaskEnv { state, run, stage, task }.variables();
-    let mut variables = own.map_err(|reason| (Cause::Error, reason))?;
+    let declared = TaskEnv { state, run, stage, task }.variables();
+    let mut variables = declared.map_err(|reason| (Cause::Error, reason))?;
     variables.extend(preparation::commit_variables(state, run, stage));
     Ok(variables)
 }
 
 /// Returns the reason for skipping the task, or `None` if it is not skipped.
-fn skipped(run: &Run, stage: &Stage, env: &TaskEnv<'_>) -> Result<Option<String>, ResolveFailure> {
-    let blocked = || {
+fn skip_reason(
+    run: &Run,
+    stage: &Stage,
+    env: &TaskEnv<'_>,
+) -> Result<Option<String>, ResolveFailure> {
+    let blocking_need = || {
         stage
             .needs
             .iter()
             .filter(|need| !Preparation::is_stage_name(need))
             .filter_map(|need| Some((need, run.stages.get(need)?)))
             .find(|(_, progress)| !progress.is_success())
-            .map(|(need, progress): (_, &StageProgress)| format!("{need} {}", past(progress)))
+            .map(|(need, progress): (_, &StageProgress)| {
+                format!("{need} {}", describe_outcome(progress))
+            })
     };
-    let Some(source) = &stage.condition else { return Ok(blocked()) };
+    let Some(source) = &stage.condition else { return Ok(blocking_need()) };
+
     let expr = Expr::parse(source).map_err(|error| {
         (Cause::Error, format!("failed to parse condition `{source}`: {}", error.message))
     })?;
-    let holds = expr.holds(env).map_err(|error| {
+    let is_true = expr.holds(env).map_err(|error| {
         (Cause::Error, format!("failed to evaluate condition `{source}`: {}", error.message))
     })?;
-    if holds {
+    if is_true {
         return Ok(None);
     }
-    let by_need = (!expr.asks_status()).then(blocked).flatten();
-    Ok(Some(by_need.unwrap_or_else(|| format!("condition `{source}` is false"))))
+
+    let need_reason = if expr.asks_status() { None } else { blocking_need() };
+    Ok(Some(need_reason.unwrap_or_else(|| format!("condition `{source}` is false"))))
 }
 
-fn past(progress: &StageProgress) -> &'static str {
+fn describe_outcome(progress: &StageProgress) -> &'static str {
     if progress.failed > 0 {
         "failed"
     } else if progress.error > 0 {
@@ -125,7 +135,7 @@ fn past(progress: &StageProgress) -> &'static str {
     }
 }
 
-fn inputs(
+fn resolve_inputs(
     state: &State,
     run: &Run,
     stage: &Stage,
@@ -133,8 +143,9 @@ fn inputs(
 ) -> Result<Vec<ResolvedInput>, ResolveFailure> {
     let mut resolved = Vec::new();
     for (name, input) in &stage.inputs {
-        let swapped = task.variant.as_deref().filter(|(swapped, _)| swapped == name.as_str());
-        if let Some((_, root)) = swapped {
+        let replacement =
+            task.variant.as_deref().filter(|(input_name, _)| input_name == name.as_str());
+        if let Some((_, root)) = replacement {
             resolved.push(ResolvedInput {
                 name: name.to_string(),
                 from: format!("the model {}", root.short()),
@@ -145,20 +156,29 @@ fn inputs(
             });
             continue;
         }
+
         let source = match &input.source {
-            Source::Output { stage: from, output } => {
-                resolved.extend(from_stage(state, run, (name.as_str(), &input.at), from, output)?);
+            Source::Output { stage: producer, output } => {
+                resolved.extend(resolve_stage_output(
+                    state,
+                    run,
+                    name.as_str(),
+                    &input.at,
+                    producer,
+                    output,
+                )?);
                 continue;
             }
             Source::BestTrial { stage: sweep, output } => {
                 let root = sweep_outputs::best(state, run, sweep, output);
-                ResolvedSource::Tree(root.map_err(|why| (Cause::Failure, why))?)
+                ResolvedSource::Tree(root.map_err(|reason| (Cause::Failure, reason))?)
             }
             Source::TopTrials { stage: sweep, count, output } => {
-                let at = input.at.as_deref().map(|at| at.trim_end_matches('/'));
-                let folder = at.map_or_else(|| format!("inputs/{name}"), str::to_owned);
+                let target_path =
+                    input.at.as_deref().map(|target_path| target_path.trim_end_matches('/'));
+                let folder = target_path.map_or_else(|| format!("inputs/{name}"), str::to_owned);
                 let parts = sweep_outputs::top(state, run, sweep, *count, output.as_ref());
-                let parts = parts.map_err(|why| (Cause::Failure, why))?;
+                let parts = parts.map_err(|reason| (Cause::Failure, reason))?;
                 resolved.extend(parts.into_iter().map(|(path, root)| ResolvedInput {
                     name: name.to_string(),
                     from: input.source.to_string(),
@@ -192,7 +212,7 @@ fn inputs(
                 let pinned = run.pin_for(&stage.name, &input.source);
                 match (pinned, input_of_sweep(state, task, name.as_str())) {
                     (Some(pinned), _) => ResolvedSource::Tree(pinned.root),
-                    (None, Some(of_sweep)) => of_sweep.source.clone(),
+                    (None, Some(sweep_input)) => sweep_input.source.clone(),
                     (None, None) => {
                         ResolvedSource::Tree(match state.stage_model(run, stage, model) {
                             // Another run's gate may have moved the alias since.
@@ -208,6 +228,7 @@ fn inputs(
                 })?
             }
         };
+
         resolved.push(ResolvedInput {
             name: name.to_string(),
             from: input.source.to_string(),
@@ -230,31 +251,35 @@ fn input_of_sweep<'a>(state: &'a State, task: &Task, name: &str) -> Option<&'a R
 
 /// Resolves an input to another stage's output: that of its only task or, for a matrix, that of
 /// each task in a subdirectory named after the task's label.
-fn from_stage(
+fn resolve_stage_output(
     state: &State,
     run: &Run,
-    (name, at): (&str, &Option<String>),
-    from: &runyard_types::StageName,
+    name: &str,
+    target_path: &Option<String>,
+    producer: &runyard_types::StageName,
     output: &runyard_types::Name,
 ) -> Result<Vec<ResolvedInput>, ResolveFailure> {
     let mut resolved = Vec::new();
-    for task in state.stage_tasks(&run.project, &run.name, from) {
-        let found = task.result.outputs.get(output.as_str()).ok_or_else(|| {
+    for task in state.stage_tasks(&run.project, &run.name, producer) {
+        let produced = task.result.outputs.get(output.as_str()).ok_or_else(|| {
             (Cause::Failure, format!("{} did not produce output `{output}`", task.key))
         })?;
+
         let folder = task.key.index.map(|_| {
-            at.as_ref()
-                .map_or_else(|| format!("inputs/{name}"), |at| at.trim_end_matches('/').to_owned())
+            target_path.as_ref().map_or_else(
+                || format!("inputs/{name}"),
+                |path| path.trim_end_matches('/').to_owned(),
+            )
         });
-        let at = match &folder {
-            None => at.clone(),
+        let target_path = match &folder {
+            None => target_path.clone(),
             Some(folder) => Some(format!("{folder}/{}", task.label)),
         };
         resolved.push(ResolvedInput {
             name: name.to_owned(),
-            from: format!("{from}.{output}"),
-            source: ResolvedSource::Tree(found.root),
-            at,
+            from: format!("{producer}.{output}"),
+            source: ResolvedSource::Tree(produced.root),
+            at: target_path,
             folder,
             arch: None,
         });
@@ -275,25 +300,26 @@ pub fn model_root(
 pub fn model_version<'a>(
     state: &'a State,
     project: &ProjectName,
-    model: &ModelRef,
+    reference: &ModelRef,
 ) -> Result<&'a ModelVersion, ResolveFailure> {
-    let missing = |what: String| (Cause::Failure, what);
-    let entity = state
-        .model(project, &model.name)
-        .ok_or_else(|| missing(format!("model `{}` not found", model.name)))?;
-    let number = match &model.at {
+    let failure = |reason: String| (Cause::Failure, reason);
+    let model = state
+        .model(project, &reference.name)
+        .ok_or_else(|| failure(format!("model `{}` not found", reference.name)))?;
+
+    let number = match &reference.at {
         ModelAt::Version(number) => *number,
         ModelAt::Alias(alias) => {
-            entity
+            model
                 .aliases
                 .get(alias)
-                .ok_or_else(|| missing(format!("alias `{model}` not found")))?
+                .ok_or_else(|| failure(format!("alias `{reference}` not found")))?
                 .version
         }
     };
-    entity
+    model
         .version(number)
-        .ok_or_else(|| missing(format!("version {number} of model `{}` not found", model.name)))
+        .ok_or_else(|| failure(format!("version {number} of model `{}` not found", reference.name)))
 }
 
 #[cfg(test)]
@@ -317,7 +343,8 @@ mod tests {
         let places = |at: Option<&str>, from: &str| {
             let (at, from) = (at.map(str::to_owned), from.parse().expect("a stage"));
             let output = "rows".parse().expect("a name");
-            let all = from_stage(&env.state, run, ("rows", &at), &from, &output).expect("resolved");
+            let all = resolve_stage_output(&env.state, run, "rows", &at, &from, &output)
+                .expect("resolved");
             all.into_iter()
                 .map(|input| (input.folder.unwrap_or_default(), input.at.unwrap_or_default()))
                 .collect::<Vec<_>>()

@@ -41,7 +41,7 @@ pub struct ArchiveBatch {
     pub events_to: EventNumber,
     pub replicas: Vec<ReplicaToArchive>,
     /// Whether the cluster's state version supports archiving replicas and rewriting archives.
-    all: bool,
+    supports_rewrite: bool,
 }
 
 impl ArchiveBatch {
@@ -61,8 +61,8 @@ impl ArchiveBatch {
             from: self.archive.end,
             to: written.end,
             manifest: written.manifest,
-            replicas: replicas.map(|(replica, offset)| replica.leaves(offset)).collect(),
-            behind: self.archive.manifest.filter(|_| self.all),
+            replicas: replicas.map(|(replica, offset)| replica.command_entry(offset)).collect(),
+            behind: if self.supports_rewrite { self.archive.manifest } else { None },
         }
     }
 
@@ -73,7 +73,7 @@ impl ArchiveBatch {
             let tasks = tasks.iter().map(|task| ArchiveRecord::Task(Arc::clone(task)));
             std::iter::once(ArchiveRecord::Run(Arc::clone(run))).chain(tasks)
         });
-        let replicas = self.replicas.iter().map(ReplicaToArchive::part);
+        let replicas = self.replicas.iter().map(ReplicaToArchive::archive_record);
         self.events
             .iter()
             .map(|event| ArchiveRecord::Event(Arc::clone(event)))
@@ -83,74 +83,94 @@ impl ArchiveBatch {
 }
 
 /// Returns the next batch to archive. Returns `None` if the state is within its limits, or if only
-/// projects in `stuck` have anything to archive.
+/// projects in `stuck_projects` have anything to archive.
 pub fn leaving(
     state: &State,
-    stuck: &BTreeSet<ProjectName>,
-    kept: RetentionPolicy,
+    stuck_projects: &BTreeSet<ProjectName>,
+    policy: RetentionPolicy,
 ) -> Option<ArchiveBatch> {
-    let over = state.finished_tasks().saturating_sub(kept.tasks);
-    let mut old = if over >= kept.tasks_batch { oldest(state, over) } else { Vec::new() };
+    let excess_tasks = state.finished_tasks().saturating_sub(policy.tasks);
+    let mut old_runs = if excess_tasks >= policy.tasks_batch {
+        oldest_archivable_runs(state, excess_tasks)
+    } else {
+        Vec::new()
+    };
     // Do not archive other projects' runs in place of a stuck project's, or those projects would
     // end up with none in the state.
-    old.retain(|run| !stuck.contains(&run.project));
-    let crowded = state.events.size() >= state.limits.events_kept as usize + kept.events_batch;
-    let waits = |event: &&Arc<Event>| !state.has_archived(event) && !stuck.contains(&event.home());
-    let mut replicas = replicas::old(state, stuck);
-    let project = match old.first() {
+    old_runs.retain(|run| !stuck_projects.contains(&run.project));
+
+    let has_excess_events =
+        state.events.size() >= state.limits.events_kept as usize + policy.events_batch;
+    let is_archivable =
+        |event: &&Arc<Event>| !state.has_archived(event) && !stuck_projects.contains(&event.home());
+    let mut replicas = replicas::replicas_to_archive(state, stuck_projects);
+    let project = match old_runs.first() {
         Some(run) => run.project.clone(),
-        None if crowded => state.events.values().find(waits)?.home(),
+        None if has_excess_events => state.events.values().find(is_archivable)?.home(),
         None => replicas.first()?.project().clone(),
     };
     replicas.retain(|replica| *replica.project() == project);
+
     let archive = state.archives.get(&project).cloned().unwrap_or_default();
-    let (index, n) = archive.events_to;
+    let (index, position) = archive.events_to;
     // Take all pending events, because a run's events must be archived before the run or with it.
-    let events = state.events.range((index, n.saturating_add(1))..).map(|(_, event)| event);
+    let events = state.events.range((index, position.saturating_add(1))..).map(|(_, event)| event);
     let mut events: Vec<_> = events.filter(|event| event.home() == project).cloned().collect();
     let events_to = events.last().map_or(archive.events_to, |event| event.number);
     events.retain(|event| {
         let run = event.project.as_ref().zip(event.kind.run());
         run.is_none_or(|(project, run)| !state.is_deleted(project, run))
     });
-    let own = old.into_iter().filter(|run| run.project == project).take(RUNS_MAX);
+
+    let project_runs = old_runs.into_iter().filter(|run| run.project == project).take(RUNS_MAX);
     let runs: Vec<(Arc<Run>, Vec<Arc<Task>>)> =
-        own.map(|run| (Arc::clone(run), state.tasks_of(run).cloned().collect())).collect();
+        project_runs.map(|run| (Arc::clone(run), state.tasks_of(run).cloned().collect())).collect();
     let names: Vec<RunName> = runs.iter().map(|(run, _)| run.name.clone()).collect();
     let copies = state.archived_runs_digest(&project, &names);
-    let all = state.supports_replica_archive_and_run_delete();
-    Some(ArchiveBatch { project, archive, runs, copies, events, events_to, replicas, all })
+    let supports_rewrite = state.supports_replica_archive_and_run_delete();
+    Some(ArchiveBatch {
+        project,
+        archive,
+        runs,
+        copies,
+        events,
+        events_to,
+        replicas,
+        supports_rewrite,
+    })
 }
 
 /// Returns the earliest-ended runs that may be archived, enough to cover `tasks` tasks if there are
 /// that many.
-fn oldest(state: &State, tasks: usize) -> Vec<&Arc<Run>> {
+fn oldest_archivable_runs(state: &State, tasks: usize) -> Vec<&Arc<Run>> {
     // Keep each project's newest run, so that `@last` resolves without the archive.
-    let mut last: BTreeMap<&ProjectName, &Arc<Run>> = BTreeMap::new();
+    let mut newest_runs: BTreeMap<&ProjectName, &Arc<Run>> = BTreeMap::new();
     for ((project, _), run) in state.runs.iter() {
-        let newest = last.entry(project).or_insert(run);
+        let newest = newest_runs.entry(project).or_insert(run);
         if (run.created_at, run.uid) > (newest.created_at, newest.uid) {
             *newest = run;
         }
     }
-    let last: BTreeSet<(&ProjectName, &RunName)> =
-        last.iter().map(|(project, run)| (*project, &run.name)).collect();
+    let newest_runs: BTreeSet<(&ProjectName, &RunName)> =
+        newest_runs.iter().map(|(project, run)| (*project, &run.name)).collect();
+
     let mut runs: Vec<&Arc<Run>> = state
         .runs
         .values()
-        .filter(|run| run.state.is_final() && !last.contains(&(&run.project, &run.name)))
+        .filter(|run| run.state.is_final() && !newest_runs.contains(&(&run.project, &run.name)))
         .collect();
     runs.sort_by_key(|run| (run.ended_at, run.uid));
-    let mut left = tasks;
-    let mut gone = Vec::new();
+
+    let mut remaining_tasks = tasks;
+    let mut selected = Vec::new();
     for run in runs {
-        if left == 0 {
+        if remaining_tasks == 0 {
             break;
         }
         if state.may_leave(run) {
-            left = left.saturating_sub(state.tasks_of(run).count());
-            gone.push(run);
+            remaining_tasks = remaining_tasks.saturating_sub(state.tasks_of(run).count());
+            selected.push(run);
         }
     }
-    gone
+    selected
 }

@@ -30,33 +30,37 @@ pub fn check_gateways_support(state: &State, feature: &str) -> Result<(), String
 
 /// Returns the routes of all deployments that take requests.
 pub(crate) fn routes(state: &State) -> Vec<wire::Route> {
-    let gateways = gateways(state).count() as u32;
+    let gateway_count = gateways(state).count() as u32;
     let routed = state.deployments.values().filter(|deployment| {
         deployment.current().last().is_some_and(|newest| newest.spec.protocol != Protocol::None)
     });
-    routed.map(|deployment| route(state, deployment, gateways)).collect()
+    routed.map(|deployment| route(state, deployment, gateway_count)).collect()
 }
 
-fn route(state: &State, deployment: &Deployment, gateways: u32) -> wire::Route {
+fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Route {
     let serving =
-        deployment.serving.or(deployment.made_room).and_then(|it| deployment.revision(it));
+        deployment.serving.or(deployment.made_room).and_then(|number| deployment.revision(number));
     let keys = deployment.keys.iter().flatten().map(|(name, key)| wire::RouteKey {
         name: name.to_string(),
         digest: key.hash.to_string(),
         rate_requests: key.rate.map_or(0, |rate| rate.requests),
         rate_period_ms: key.rate.map_or(0, |rate| rate.period.0),
     });
+
     wire::Route {
         project: deployment.project.to_string(),
         deployment: deployment.name.to_string(),
-        revisions: deployment.live().map(|it| route_revision(state, deployment, it)).collect(),
+        revisions: deployment
+            .live()
+            .map(|revision| route_revision(state, deployment, revision))
+            .collect(),
         latch: deployment.latch,
         serving: deployment.fallback().unwrap_or(0),
         drain_ms: serving.map_or(0, |revision| revision.spec.drain.0),
         requires_key: deployment.keys.is_some(),
         keys: keys.collect(),
         hosts: deployment.hosts().into_iter().cloned().collect(),
-        gateways,
+        gateways: gateway_count,
     }
 }
 
@@ -66,17 +70,17 @@ fn route_revision(
     revision: &Revision,
 ) -> wire::RouteRevision {
     // A revision is compared with the one that served before it, not with one that was rolled back.
-    let mut earlier = deployment
-        .current()
-        .iter()
-        .rev()
-        .filter(|other| other.number < revision.number && other.state.has_served());
-    let counted = earlier.clone().find(|other| other.requests > 0);
-    // Skip a baseline that is being rolled back: its replacement is meant to behave differently.
-    let baseline = earlier.next().filter(|other| {
-        deployment.leaving != Some(other.number) && !deployment.is_restart(revision)
+    let mut predecessors = deployment.current().iter().rev().filter(|predecessor| {
+        predecessor.number < revision.number && predecessor.state.has_served()
     });
-    let (spec, options) = (&revision.spec, &revision.spec.options);
+    let last_with_requests = predecessors.clone().find(|predecessor| predecessor.requests > 0);
+    // Skip a baseline that is being rolled back: its replacement is meant to behave differently.
+    let baseline = predecessors.next().filter(|predecessor| {
+        deployment.leaving != Some(predecessor.number) && !deployment.is_restart(revision)
+    });
+
+    let spec = &revision.spec;
+    let options = &spec.options;
     wire::RouteRevision {
         number: revision.number,
         weight_permille: deployment.weight_of(revision),
@@ -84,8 +88,8 @@ fn route_revision(
         ready_path: spec.ready_path.clone(),
         ready_within_ms: spec.ready_within.0,
         warm_up: spec.warm_up.clone().into_bytes().into(),
-        baseline_requests: counted.map_or(0, |before| before.requests),
-        baseline_errors: counted.map_or(0, |before| before.errors),
+        baseline_requests: last_with_requests.map_or(0, |predecessor| predecessor.requests),
+        baseline_errors: last_with_requests.map_or(0, |predecessor| predecessor.errors),
         mirror_permille: revision.step().map_or(0, |step| step.mirror_permille.into()),
         grpc: spec.protocol == Protocol::Grpc,
         health_service: options.health_service.clone(),
@@ -95,7 +99,7 @@ fn route_revision(
         traffic_json: json_unless_default(&options.traffic),
         watch_json: json_unless_default(&options.watch),
         watch_epoch: revision.progress.watch_epoch,
-        baseline_revision: baseline.map_or(0, |before| before.number),
+        baseline_revision: baseline.map_or(0, |predecessor| predecessor.number),
         on_trial: revision.state.is_rolling(),
     }
 }

@@ -27,13 +27,19 @@ pub fn concurrency_groups(submit: &SubmitRun) -> Result<Vec<ConcurrencyGroup>, S
         let name = GroupName::Release(trigger.release_line());
         groups.push(ConcurrencyGroup { name, if_running: IfRunning::Queue });
     }
-    if let Some(concurrency) = pipeline.concurrency.as_ref().filter(|_| !policy.is_fork()) {
+
+    if !policy.is_fork()
+        && let Some(concurrency) = &pipeline.concurrency
+    {
         let name = group_name(&concurrency.group, pipeline, params, git, policy)?;
         let name = GroupName::Custom(name);
         groups.push(ConcurrencyGroup { name, if_running: concurrency.if_running });
     } else if let Some((trigger, pull)) = policy.trigger.as_ref().zip(policy.pull_request()) {
-        let (repository, file) = (trigger.repository.clone(), trigger.file.clone());
-        let name = GroupName::PullRequest { repository, file, number: pull.number };
+        let name = GroupName::PullRequest {
+            repository: trigger.repository.clone(),
+            file: trigger.file.clone(),
+            number: pull.number,
+        };
         groups.push(ConcurrencyGroup { name, if_running: IfRunning::Replace });
     }
     Ok(groups)
@@ -91,7 +97,8 @@ pub fn may_get_secret(
         Some(trigger) if policy.release().is_none() => {
             let repository = state.repository(project, &trigger.repository);
             !policy.is_fork()
-                && repository.is_some_and(|one| one.settings.branch_secrets.contains(secret))
+                && repository
+                    .is_some_and(|repository| repository.settings.branch_secrets.contains(secret))
         }
         _ => true,
     }

@@ -22,11 +22,15 @@ impl ServingMemory {
     pub(crate) fn peak_need(
         &mut self,
         key: RevisionKey,
-        (current, needed): (u32, u32),
-        (now, window): (DurationMs, DurationMs),
+        current: u32,
+        needed: u32,
+        now: DurationMs,
+        window: DurationMs,
     ) -> u32 {
         let history = self.needed.entry(key).or_insert_with(|| BTreeMap::from([(current, now)]));
-        history.retain(|count, at| *count > needed && now.0.saturating_sub(at.0) < window.0);
+        history.retain(|count, needed_at| {
+            *count > needed && now.0.saturating_sub(needed_at.0) < window.0
+        });
         history.insert(needed, now);
         history.keys().copied().max().unwrap_or(needed)
     }
@@ -42,7 +46,7 @@ mod tests {
         let mut memory = ServingMemory::default();
         let times_and_needs = [(0, 0), (1, 5), (5, 3), (10, 0), (11, 0), (15, 0)];
         let peaks = times_and_needs.map(|(now, needed)| {
-            memory.peak_need(key.clone(), (2, needed), (DurationMs(now), DurationMs(10)))
+            memory.peak_need(key.clone(), 2, needed, DurationMs(now), DurationMs(10))
         });
         assert_eq!(peaks, [2, 5, 5, 5, 3, 0]);
     }

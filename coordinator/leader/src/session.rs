@@ -6,11 +6,16 @@ use tonic::Status;
 
 use crate::soft_state::RevisionKey;
 
-/// Checks that a cluster at `generation`, whose log ends at index `reached`, may control the node.
+/// Checks that a cluster at `generation`, whose log ends at index `last_index`, may control the node.
 ///
 /// # Errors
 /// Fails if the node has acted on a later generation or log index than this cluster has.
-pub fn admit(node: &NodeName, hello: &Hello, generation: u64, reached: u64) -> Result<(), Status> {
+pub fn admit(
+    node: &NodeName,
+    hello: &Hello,
+    generation: u64,
+    last_index: u64,
+) -> Result<(), Status> {
     if hello.generation > generation {
         return Err(Status::failed_precondition(format!(
             "node {node} has already acted on generation {}, but this cluster is at generation \
@@ -18,10 +23,11 @@ pub fn admit(node: &NodeName, hello: &Hello, generation: u64, reached: u64) -> R
             hello.generation
         )));
     }
-    if hello.generation == generation && hello.index > reached {
+
+    if hello.generation == generation && hello.index > last_index {
         return Err(Status::failed_precondition(format!(
             "node {node} has already acted on entry {} of generation {generation}, but this cluster's log \
-             ends at {reached}: the coordinator's data was lost or rolled back to an older state. The \
+             ends at {last_index}: the coordinator's data was lost or rolled back to an older state. The \
              node's workers keep running; restore the coordinator's newest data, or create a new cluster \
              and join the node to it",
             hello.index

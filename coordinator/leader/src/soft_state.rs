@@ -58,11 +58,11 @@ pub struct AgentCapabilities {
 #[derive(Debug)]
 struct AgentConnection {
     session: Option<SessionHandle>,
-    heard_ms: u64,
+    last_seen_ms: u64,
     /// When the last session closed without a successor. `None` while a session is open.
     reset_ms: Option<u64>,
     /// Whether the agent has sent a hello since its last session was opened.
-    greeted: bool,
+    has_sent_hello: bool,
     /// The latest device report. Stored encoded, because that takes a quarter of the memory and it
     /// is rarely read.
     devices: Vec<u8>,
@@ -74,7 +74,7 @@ struct AgentConnection {
     authorities: Vec<String>,
     /// Whether the agent was asked in this session to renew its certificate, which gives it the
     /// current CAs.
-    is_to_renew: bool,
+    was_asked_to_renew: bool,
     /// The host's health, as reported by the agent.
     health: NodeHealth,
     /// How far the node's clock is ahead of the leader's, as measured by the agent.
@@ -89,12 +89,12 @@ const ORPHANS_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
 struct SoftStateInner {
-    contacts: BTreeMap<NodeName, AgentConnection>,
+    connections: BTreeMap<NodeName, AgentConnection>,
     workers: BTreeMap<WorkerKey, WorkerReport>,
     revisions: BTreeMap<(RevisionKey, NodeName), RevisionReport>,
     next_session: u64,
     /// When each rate-limited operation last ran, by name.
-    done_ms: BTreeMap<&'static str, u64>,
+    last_run_ms: BTreeMap<&'static str, u64>,
     /// Workers that a node has but the state does not know.
     orphans: BTreeMap<NodeName, BTreeSet<WorkerKey>>,
     /// The projects whose work each node has run during this leadership. Data from that work may
@@ -108,17 +108,17 @@ struct SoftStateInner {
 
 impl SoftStateInner {
     /// Returns a node's connection state, creating it if the node has not been seen yet.
-    fn contact(&mut self, node: &NodeName, now_ms: u64) -> &mut AgentConnection {
-        self.contacts.entry(node.clone()).or_insert_with(|| AgentConnection {
+    fn connection(&mut self, node: &NodeName, now_ms: u64) -> &mut AgentConnection {
+        self.connections.entry(node.clone()).or_insert_with(|| AgentConnection {
             session: None,
-            heard_ms: now_ms,
+            last_seen_ms: now_ms,
             reset_ms: None,
-            greeted: false,
+            has_sent_hello: false,
             devices: Vec::new(),
             trends: GpuTrends::default(),
             certificate_until_ms: 0,
             authorities: Vec::new(),
-            is_to_renew: false,
+            was_asked_to_renew: false,
             health: NodeHealth::default(),
             clock_ahead_ms: 0,
         })
@@ -160,8 +160,8 @@ impl Default for LeaderSoftState {
 
 impl LeaderSoftState {
     pub fn new() -> Self {
-        let begun = Instant::now();
-        Self::by(move || begun.elapsed().as_millis() as u64)
+        let started = Instant::now();
+        Self::by(move || started.elapsed().as_millis() as u64)
     }
 
     /// Creates soft state with a custom clock. `age_ms` must be monotonic.
@@ -186,7 +186,7 @@ impl LeaderSoftState {
         self.age.0()
     }
 
-    fn with<T>(&self, f: impl FnOnce(&mut SoftStateInner) -> T) -> T {
+    fn with_inner<T>(&self, f: impl FnOnce(&mut SoftStateInner) -> T) -> T {
         f(&mut self.inner.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
@@ -195,10 +195,11 @@ impl LeaderSoftState {
     /// repeatedly rejected does not appear alive.
     pub fn record_hello(&self, node: &NodeName) {
         let now_ms = self.age_ms();
-        self.with(|inner| {
-            let contact = inner.contact(node, now_ms);
-            if !std::mem::replace(&mut contact.greeted, true) {
-                (contact.heard_ms, contact.reset_ms) = (now_ms, None);
+        self.with_inner(|inner| {
+            let connection = inner.connection(node, now_ms);
+            if !std::mem::replace(&mut connection.has_sent_hello, true) {
+                connection.last_seen_ms = now_ms;
+                connection.reset_ms = None;
             }
         });
     }
@@ -207,22 +208,25 @@ impl LeaderSoftState {
     pub fn open_session(
         &self,
         node: &NodeName,
-        send: SessionSender,
+        sender: SessionSender,
         capabilities: AgentCapabilities,
     ) -> u64 {
         let now_ms = self.age_ms();
-        let id = self.with(|inner| {
+        let id = self.with_inner(|inner| {
             inner.next_session += 1;
             let id = inner.next_session;
-            let contact = inner.contact(node, now_ms);
-            contact.session = Some(SessionHandle { id, send, capabilities });
-            contact.heard_ms = now_ms;
-            contact.reset_ms = None;
-            contact.greeted = false;
+
+            let connection = inner.connection(node, now_ms);
+            connection.session = Some(SessionHandle { id, send: sender, capabilities });
+            connection.last_seen_ms = now_ms;
+            connection.reset_ms = None;
+            connection.has_sent_hello = false;
+
             // Drop the gateway's old reports. Its current status is the first thing that it sends.
-            inner.revisions.retain(|(_, of), _| of != node);
+            inner.revisions.retain(|(_, gateway), _| gateway != node);
             id
         });
+
         // Queued tasks may now be placed on the node.
         self.notify();
         id
@@ -233,9 +237,9 @@ impl LeaderSoftState {
         &self,
         nodes: impl Iterator<Item = &'a NodeName>,
     ) -> Vec<&'a NodeName> {
-        self.with(|inner| {
+        self.with_inner(|inner| {
             let has_session = |node: &NodeName| {
-                inner.contacts.get(node).is_some_and(|contact| contact.session.is_some())
+                inner.connections.get(node).is_some_and(|connection| connection.session.is_some())
             };
             nodes.filter(|node| !has_session(node)).collect()
         })
@@ -243,24 +247,25 @@ impl LeaderSoftState {
 
     /// Returns the nodes with an open session whose agent cannot run all kinds of workers.
     pub(crate) fn old_agents(&self) -> Vec<(NodeName, AgentCapabilities)> {
-        self.with(|inner| {
-            let old = inner.contacts.iter().filter_map(|(node, contact)| {
-                let can = contact.session.as_ref()?.capabilities;
-                (!can.cache_scopes || !can.new_pipelines).then(|| (node.clone(), can))
+        self.with_inner(|inner| {
+            let old_agents = inner.connections.iter().filter_map(|(node, connection)| {
+                let capabilities = connection.session.as_ref()?.capabilities;
+                (!capabilities.cache_scopes || !capabilities.new_pipelines)
+                    .then(|| (node.clone(), capabilities))
             });
-            old.collect()
+            old_agents.collect()
         })
     }
 
     /// Records that a session has closed, unless another one has replaced it.
     pub fn close_session(&self, node: &NodeName, id: u64) {
         let now_ms = self.age_ms();
-        self.with(|inner| {
-            if let Some(contact) = inner.contacts.get_mut(node)
-                && contact.session.as_ref().is_some_and(|session| session.id == id)
+        self.with_inner(|inner| {
+            if let Some(connection) = inner.connections.get_mut(node)
+                && connection.session.as_ref().is_some_and(|session| session.id == id)
             {
-                contact.session = None;
-                contact.reset_ms = Some(now_ms);
+                connection.session = None;
+                connection.reset_ms = Some(now_ms);
             }
         });
     }
@@ -274,28 +279,30 @@ impl LeaderSoftState {
         mut authorities: Vec<String>,
     ) {
         authorities.sort();
-        self.with(|inner| {
-            if let Some(contact) = inner.contacts.get_mut(node) {
-                contact.certificate_until_ms = until_ms;
-                contact.authorities = authorities;
-                contact.is_to_renew = false;
+        self.with_inner(|inner| {
+            if let Some(connection) = inner.connections.get_mut(node) {
+                connection.certificate_until_ms = until_ms;
+                connection.authorities = authorities;
+                connection.was_asked_to_renew = false;
             }
         });
     }
 
     /// Returns the expiry time of the certificate of a node's session, or 0 if no session is open.
     pub fn certificate_until_ms(&self, node: &NodeName) -> u64 {
-        self.with(|inner| {
-            let contact = inner.contacts.get(node).filter(|contact| contact.session.is_some());
-            contact.map_or(0, |contact| contact.certificate_until_ms)
+        self.with_inner(|inner| {
+            let connection =
+                inner.connections.get(node).filter(|connection| connection.session.is_some());
+            connection.map_or(0, |connection| connection.certificate_until_ms)
         })
     }
 
     /// Returns the CAs that a node's agent trusts, or `None` if no session is open.
     pub fn authorities(&self, node: &NodeName) -> Option<Vec<String>> {
-        self.with(|inner| {
-            let contact = inner.contacts.get(node).filter(|contact| contact.session.is_some())?;
-            Some(contact.authorities.clone())
+        self.with_inner(|inner| {
+            let connection =
+                inner.connections.get(node).filter(|connection| connection.session.is_some())?;
+            Some(connection.authorities.clone())
         })
     }
 
@@ -306,25 +313,25 @@ impl LeaderSoftState {
         authorities: &[String],
         max: usize,
     ) -> Vec<SessionSender> {
-        self.with(|inner| {
-            let behind = inner.contacts.values_mut().filter(|contact| {
-                !contact.is_to_renew
-                    && !contact.authorities.is_empty()
-                    && contact.authorities != authorities
+        self.with_inner(|inner| {
+            let outdated = inner.connections.values_mut().filter(|connection| {
+                !connection.was_asked_to_renew
+                    && !connection.authorities.is_empty()
+                    && connection.authorities != authorities
             });
-            let asked = behind.filter_map(|contact| {
-                let send = contact.session.as_ref()?.send.clone();
+            let senders = outdated.filter_map(|connection| {
+                let sender = connection.session.as_ref()?.send.clone();
                 // If the agent's channel is full, leave it to be asked later, because its session
                 // may last for weeks.
-                contact.is_to_renew = send.capacity() > 0;
-                contact.is_to_renew.then_some(send)
+                connection.was_asked_to_renew = sender.capacity() > 0;
+                connection.was_asked_to_renew.then_some(sender)
             });
-            asked.take(max).collect()
+            senders.take(max).collect()
         })
     }
 
     pub fn session(&self, node: &NodeName) -> Option<SessionHandle> {
-        self.with(|inner| inner.contacts.get(node)?.session.clone())
+        self.with_inner(|inner| inner.connections.get(node)?.session.clone())
     }
 
     /// Returns the node's session. Shortly after a leader change, waits for the node to reconnect.
@@ -332,21 +339,23 @@ impl LeaderSoftState {
         let mut reports = self.reports.subscribe();
         loop {
             let session = self.session(node);
-            let left_ms = RECONNECT_TIMEOUT_MS.saturating_sub(self.age_ms());
-            if session.is_some() || left_ms == 0 {
+            let remaining_ms = RECONNECT_TIMEOUT_MS.saturating_sub(self.age_ms());
+            if session.is_some() || remaining_ms == 0 {
                 return session;
             }
             // The next iteration detects both a change and a timeout.
-            let _ = timeout(Duration::from_millis(left_ms), reports.changed()).await;
+            let _ = timeout(Duration::from_millis(remaining_ms), reports.changed()).await;
         }
     }
 
-    /// Records a heartbeat. Returns `false` if `session` is not the node's open session.
-    pub fn record_heartbeat(&self, node: &NodeName, session: u64) -> bool {
+    /// Records a heartbeat. Returns `false` if `session_id` is not the node's open session.
+    pub fn record_heartbeat(&self, node: &NodeName, session_id: u64) -> bool {
         let now_ms = self.age_ms();
-        self.with(|inner| match inner.contacts.get_mut(node) {
-            Some(contact) if contact.session.as_ref().is_some_and(|open| open.id == session) => {
-                contact.heard_ms = now_ms;
+        self.with_inner(|inner| match inner.connections.get_mut(node) {
+            Some(connection)
+                if connection.session.as_ref().is_some_and(|session| session.id == session_id) =>
+            {
+                connection.last_seen_ms = now_ms;
                 true
             }
             _ => false,
@@ -357,88 +366,90 @@ impl LeaderSoftState {
     /// Returns `false` if the node must send a new hello. That includes a lost node, whose work may
     /// have been replaced.
     pub fn record_confirmed_heartbeat(&self, state: &State, node: &NodeName, session: u64) -> bool {
-        let is_lost = state.nodes.get(node).is_none_or(|n| n.liveness == Liveness::Lost);
+        let is_lost = state.nodes.get(node).is_none_or(|node| node.liveness == Liveness::Lost);
         !is_lost && self.record_heartbeat(node, session)
     }
 
     /// Returns how long ago a node was last seen, or `None` if this leader has never seen it.
     pub fn silence(&self, node: &NodeName) -> Option<NodeSilence> {
         let now_ms = self.age_ms();
-        self.with(|inner| {
-            let contact = inner.contacts.get(node)?;
+        self.with_inner(|inner| {
+            let connection = inner.connections.get(node)?;
             Some(NodeSilence {
-                silent_ms: now_ms.saturating_sub(contact.heard_ms),
-                reset_ms: contact.reset_ms.map(|at| now_ms.saturating_sub(at)),
+                silent_ms: now_ms.saturating_sub(connection.last_seen_ms),
+                reset_ms: connection.reset_ms.map(|closed_ms| now_ms.saturating_sub(closed_ms)),
             })
         })
     }
 
     pub fn set_health(&self, node: &NodeName, health: NodeHealth) {
-        self.with(|inner| {
-            if let Some(contact) = inner.contacts.get_mut(node) {
-                contact.health = health;
+        self.with_inner(|inner| {
+            if let Some(connection) = inner.connections.get_mut(node) {
+                connection.health = health;
             }
         });
     }
 
     pub fn set_clock(&self, node: &NodeName, ahead_ms: i64) {
-        self.with(|inner| {
-            if let Some(contact) = inner.contacts.get_mut(node) {
-                contact.clock_ahead_ms = ahead_ms;
+        self.with_inner(|inner| {
+            if let Some(connection) = inner.connections.get_mut(node) {
+                connection.clock_ahead_ms = ahead_ms;
             }
         });
     }
 
     /// Returns how far a node's clock is ahead of the leader's, or 0 if no session is open.
     pub fn clock_ahead_ms(&self, node: &NodeName) -> i64 {
-        self.with(|inner| {
-            let contact = inner.contacts.get(node).filter(|contact| contact.session.is_some());
-            contact.map_or(0, |contact| contact.clock_ahead_ms)
+        self.with_inner(|inner| {
+            let connection =
+                inner.connections.get(node).filter(|connection| connection.session.is_some());
+            connection.map_or(0, |connection| connection.clock_ahead_ms)
         })
     }
 
     /// Describes the largest users of a node's full disk, across all projects. Empty if the disk is
     /// not full.
     pub fn disk_owners(&self, node: &NodeName) -> String {
-        self.with(|inner| {
-            let contact = inner.contacts.get(node);
-            contact.map(|contact| contact.health.owners.clone()).unwrap_or_default()
+        self.with_inner(|inner| {
+            let connection = inner.connections.get(node);
+            connection.map(|connection| connection.health.owners.clone()).unwrap_or_default()
         })
     }
 
     /// Returns the agent's report on its last upgrade request.
     pub fn upgrade(&self, node: &NodeName) -> Option<UpgradeReport> {
-        self.with(|inner| inner.contacts.get(node)?.health.upgrade.clone())
+        self.with_inner(|inner| inner.connections.get(node)?.health.upgrade.clone())
     }
 
     pub fn set_devices(&self, node: &NodeName, devices: Vec<Device>) {
         let report = Report { devices, ..Report::default() };
         let encoded = report.encode_to_vec();
-        self.with(|inner| {
-            if let Some(contact) = inner.contacts.get_mut(node) {
-                contact.devices = encoded;
-                contact.trends.take(&report.devices);
+        self.with_inner(|inner| {
+            if let Some(connection) = inner.connections.get_mut(node) {
+                connection.devices = encoded;
+                connection.trends.take(&report.devices);
             }
         });
     }
 
     /// Returns a device's recent samples under its current worker, oldest first.
     pub fn trend(&self, node: &NodeName, device: &str) -> Vec<DeviceSample> {
-        let of = |contact: &AgentConnection| contact.trends.of(device);
-        self.with(|inner| inner.contacts.get(node).map(of).unwrap_or_default())
+        let samples = |connection: &AgentConnection| connection.trends.of(device);
+        self.with_inner(|inner| inner.connections.get(node).map(samples).unwrap_or_default())
     }
 
     pub fn devices(&self, node: &NodeName) -> Vec<Device> {
-        let told = self.with(|inner| Some(inner.contacts.get(node)?.devices.clone()));
+        let encoded = self.with_inner(|inner| Some(inner.connections.get(node)?.devices.clone()));
         // Decoding cannot fail, because `set_devices` encoded it.
-        told.and_then(|told| Report::decode(&*told).ok()).unwrap_or_default().devices
+        encoded.and_then(|encoded| Report::decode(&*encoded).ok()).unwrap_or_default().devices
     }
 
     pub(crate) fn set_worker_report(&self, key: WorkerKey, report: WorkerReport) {
-        self.with(|inner| {
+        self.with_inner(|inner| {
             // Phases only advance: a stale report must not erase a result.
-            let overtaken = inner.workers.get(&key).is_some_and(|known| known.phase > report.phase);
-            if !overtaken {
+            let is_stale =
+                inner.workers.get(&key).is_some_and(|current| current.phase > report.phase);
+            if !is_stale {
                 inner.workers.insert(key, report);
             }
         });
@@ -446,28 +457,28 @@ impl LeaderSoftState {
 
     /// Records that a node runs, or has run, work of a project.
     pub fn grant(&self, node: &NodeName, project: &ProjectName) {
-        self.with(|inner| {
+        self.with_inner(|inner| {
             inner.grants.insert((node.clone(), project.clone()));
         });
     }
 
     pub fn is_granted(&self, node: &NodeName, project: &ProjectName) -> bool {
-        self.with(|inner| inner.grants.contains(&(node.clone(), project.clone())))
+        self.with_inner(|inner| inner.grants.contains(&(node.clone(), project.clone())))
     }
 
     /// Returns the latest report on a worker.
     pub fn worker(&self, key: &WorkerKey) -> Option<WorkerReport> {
-        self.with(|inner| inner.workers.get(key).cloned())
+        self.with_inner(|inner| inner.workers.get(key).cloned())
     }
 
     /// Drops the reports of the workers that `keep` rejects.
     pub(crate) fn retain_worker_reports(&self, keep: impl Fn(&WorkerKey) -> bool) {
-        self.with(|inner| inner.workers.retain(|key, _| keep(key)));
+        self.with_inner(|inner| inner.workers.retain(|key, _| keep(key)));
     }
 
     /// Records a worker that a node has but the state does not know.
     pub(crate) fn add_orphan(&self, node: &NodeName, key: WorkerKey) {
-        self.with(|inner| {
+        self.with_inner(|inner| {
             let orphans = inner.orphans.entry(node.clone()).or_default();
             if orphans.len() < ORPHANS_MAX {
                 orphans.insert(key);
@@ -477,7 +488,7 @@ impl LeaderSoftState {
 
     /// Records that an orphaned worker is gone.
     pub(crate) fn drop_orphan(&self, node: &NodeName, key: &WorkerKey) {
-        self.with(|inner| {
+        self.with_inner(|inner| {
             if let Some(orphans) = inner.orphans.get_mut(node) {
                 orphans.remove(key);
             }
@@ -486,8 +497,8 @@ impl LeaderSoftState {
 
     /// Forgets a node that was removed from the cluster.
     pub fn forget(&self, node: &NodeName) {
-        self.with(|inner| {
-            inner.contacts.remove(node);
+        self.with_inner(|inner| {
+            inner.connections.remove(node);
             inner.orphans.remove(node);
             inner.serving.replicas_in_use.remove(node);
             inner.revisions.retain(|(_, gateway), _| gateway != node);
@@ -497,29 +508,29 @@ impl LeaderSoftState {
 
     /// Clears a node's orphans, because its hello lists them all again.
     pub fn clear_orphans(&self, node: &NodeName) {
-        self.with(|inner| drop(inner.orphans.remove(node)));
+        self.with_inner(|inner| drop(inner.orphans.remove(node)));
     }
 
     pub fn orphans(&self, node: &NodeName) -> BTreeSet<WorkerKey> {
-        self.with(|inner| inner.orphans.get(node).cloned().unwrap_or_default())
+        self.with_inner(|inner| inner.orphans.get(node).cloned().unwrap_or_default())
     }
 
     /// Returns the projects whose work the node has run.
     pub fn projects(&self, node: &NodeName) -> Vec<ProjectName> {
-        self.with(|inner| {
-            let own = inner.grants.iter().filter(|(owner, _)| owner == node);
-            own.map(|(_, project)| project.clone()).collect()
+        self.with_inner(|inner| {
+            let grants = inner.grants.iter().filter(|(owner, _)| owner == node);
+            grants.map(|(_, project)| project.clone()).collect()
         })
     }
 
     /// Drops the reports of the revisions that `keep` rejects.
     pub(crate) fn retain_revision_reports(&self, keep: impl Fn(&RevisionKey) -> bool) {
-        self.with(|inner| inner.revisions.retain(|(key, _), _| keep(key)));
+        self.with_inner(|inner| inner.revisions.retain(|(key, _), _| keep(key)));
         self.serving(|memory| memory.needed.retain(|key, _| keep(key)));
     }
 
     pub(crate) fn serving<T>(&self, f: impl FnOnce(&mut ServingMemory) -> T) -> T {
-        self.with(|inner| f(&mut inner.serving))
+        self.with_inner(|inner| f(&mut inner.serving))
     }
 
     /// Records the addresses of the replicas that a node's gateway uses.
@@ -534,16 +545,16 @@ impl LeaderSoftState {
         key: RevisionKey,
         report: RevisionReport,
     ) {
-        self.with(|inner| drop(inner.revisions.insert((key, node.clone()), report)));
+        self.with_inner(|inner| drop(inner.revisions.insert((key, node.clone()), report)));
     }
 
     /// Returns every gateway's report on a revision.
     pub fn revision(&self, key: &RevisionKey) -> Vec<RevisionReport> {
-        self.with(|inner| {
+        self.with_inner(|inner| {
             inner
                 .revisions
                 .iter()
-                .filter(|((own, _), _)| own == key)
+                .filter(|((revision, _), _)| revision == key)
                 .map(|(_, report)| report.clone())
                 .collect()
         })
@@ -555,8 +566,8 @@ impl LeaderSoftState {
         node: &NodeName,
         key: &RevisionKey,
     ) -> Option<RevisionReport> {
-        self.with(|inner| {
-            inner.contacts.get(node)?.session.as_ref()?;
+        self.with_inner(|inner| {
+            inner.connections.get(node)?.session.as_ref()?;
             inner.revisions.get(&(key.clone(), node.clone())).cloned()
         })
     }
@@ -565,34 +576,36 @@ impl LeaderSoftState {
     pub(crate) fn record_large_inputs(&self, node: &NodeName, inputs: &BTreeMap<String, u64>) {
         for (root, bytes) in inputs {
             let Ok(root) = Digest::parse(root) else { continue };
-            self.with(|inner| inner.input_locations.record(node, root, *bytes));
+            self.with_inner(|inner| inner.input_locations.record(node, root, *bytes));
         }
     }
 
     /// Makes `demands` prefer the nodes that have their large inputs.
     pub(crate) fn prefer_input_nodes(&self, state: &State, demands: &mut [Demand]) {
-        self.with(|inner| inner.input_locations.prefer(state, demands));
+        self.with_inner(|inner| inner.input_locations.prefer(state, demands));
     }
 
     pub(crate) fn queue_memory(&self) -> QueueMemory {
-        self.with(|inner| inner.queue_memory.clone())
+        self.with_inner(|inner| inner.queue_memory.clone())
     }
 
     pub(crate) fn set_queue_memory(&self, memory: QueueMemory) {
-        self.with(|inner| inner.queue_memory = memory);
+        self.with_inner(|inner| inner.queue_memory = memory);
     }
 
-    /// Rate-limits the expensive operation `what`: returns `true`, and records it as done now, if
-    /// it has not run for `every`.
-    pub(crate) fn is_due(&self, what: &'static str, every: Duration) -> bool {
-        let (now_ms, every_ms) = (self.age_ms(), every.as_millis() as u64);
-        self.with(|inner| {
-            let done_ms = inner.done_ms.get(what);
-            let due = done_ms.is_none_or(|at| now_ms.saturating_sub(*at) >= every_ms);
-            if due {
-                inner.done_ms.insert(what, now_ms);
+    /// Rate-limits an expensive `operation`: returns `true`, and records it as done now, if it has
+    /// not run for `interval`.
+    pub(crate) fn is_due(&self, operation: &'static str, interval: Duration) -> bool {
+        let now_ms = self.age_ms();
+        let interval_ms = interval.as_millis() as u64;
+        self.with_inner(|inner| {
+            let last_run_ms = inner.last_run_ms.get(operation);
+            let is_due =
+                last_run_ms.is_none_or(|ran_ms| now_ms.saturating_sub(*ran_ms) >= interval_ms);
+            if is_due {
+                inner.last_run_ms.insert(operation, now_ms);
             }
-            due
+            is_due
         })
     }
 

@@ -26,24 +26,25 @@ pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String>
             mentions(stage, name)
                 || run.readers.get(name).is_some_and(|readers| readers.contains(&stage.name))
                 || run.policy.reproduces.is_none()
-                    && !run.pipeline.stages.iter().any(|other| mentions(other, name))
+                    && !run.pipeline.stages.iter().any(|any_stage| mentions(any_stage, name))
         })
         .collect()
 }
 
-/// Drops the parameters that only stages outside `part` use. Otherwise they would count as
+/// Drops the parameters that only stages outside `selected` use. Otherwise they would count as
 /// unreferenced, be passed to every remaining stage, and change its cache key.
 pub fn retain_params_of(
-    part: &Pipeline,
-    whole: &Pipeline,
+    selected: &Pipeline,
+    full: &Pipeline,
     readers: &BTreeMap<Name, BTreeSet<StageName>>,
     params: &mut BTreeMap<String, String>,
 ) {
     params.retain(|name, _| {
         let Ok(name) = Name::new(name) else { return true };
-        let reads = |stage: &Stage| readers.get(&name).is_some_and(|all| all.contains(&stage.name));
-        whole.stages.iter().all(|stage| !mentions(stage, &name))
-            || part.stages.iter().any(|stage| mentions(stage, &name) || reads(stage))
+        let reads =
+            |stage: &Stage| readers.get(&name).is_some_and(|stages| stages.contains(&stage.name));
+        full.stages.iter().all(|stage| !mentions(stage, &name))
+            || selected.stages.iter().any(|stage| mentions(stage, &name) || reads(stage))
     });
 }
 
@@ -56,23 +57,28 @@ pub(crate) fn task_params(run: &Run, stage: &Stage, task: &Task) -> BTreeMap<Nam
 
 /// Returns a task's matrix axes and their values. A trial has none: its values are parameters.
 pub(crate) fn matrix_values(task: &Task) -> impl Iterator<Item = (&str, &str)> {
-    task.values_in.iter().filter(|_| task.trial().is_none())
+    task.trial().is_none().then(|| task.values_in.iter()).into_iter().flatten()
 }
 
 /// Returns the variables with a trial's number and seed. Empty for any other task.
 pub(crate) fn trial_variables(run: &Run, task: &Task) -> Vec<(String, String)> {
     let Some((trial, number)) = task.trial().zip(task.key.index) else { return Vec::new() };
     let reproduced = run.policy.reproduces.as_ref().zip(task.stage.as_ref());
-    let original = reproduced.and_then(|(it, stage)| it.original_trial(stage, number));
-    let (number, seed) = original.map_or((number, trial.seed), |it| (it.number, it.seed));
+    let original =
+        reproduced.and_then(|(reproduction, stage)| reproduction.original_trial(stage, number));
+    let (number, seed) =
+        original.map_or((number, trial.seed), |original| (original.number, original.seed));
     let variables = [("RUNYARD_TRIAL", number), ("RUNYARD_TRIAL_SEED", seed)];
     variables.map(|(name, value)| (name.to_owned(), value.to_string())).into()
 }
 
 /// Returns what a worker must report for its trial to be stopped early, or `None` if it never is.
 pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option<RungRule> {
-    let tune =
-        stage.tune.as_ref().filter(|_| task.trial().is_some_and(|it| it.confirms.is_none()))?;
+    if task.trial()?.confirms.is_some() {
+        return None;
+    }
+
+    let tune = stage.tune.as_ref()?;
     let steps = runyard_tuning::rungs(tune.early_stop.as_ref()?);
     let is_resumed = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
     Some(RungRule { metric: tune.metric.name.clone(), steps, is_resumed })
@@ -91,6 +97,7 @@ pub fn mentions(stage: &Stage, name: &Name) -> bool {
     if stage.args.is_some() {
         return true;
     }
+
     let variable = param_variable(name);
     let field = format!("params.{name}");
     let texts = [stage.command(), stage.condition.as_deref()];
@@ -103,9 +110,10 @@ pub fn mentions(stage: &Stage, name: &Name) -> bool {
 
 /// Returns whether `text` contains `word` as a whole word.
 pub fn names(text: &str, word: &str) -> bool {
-    let part = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
-    text.match_indices(word).any(|(at, _)| {
-        !part(text[..at].chars().next_back()) && !part(text[at + word.len()..].chars().next())
+    let is_word_char = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
+    text.match_indices(word).any(|(start, _)| {
+        !is_word_char(text[..start].chars().next_back())
+            && !is_word_char(text[start + word.len()..].chars().next())
     })
 }
 
@@ -148,6 +156,7 @@ pub(crate) fn python_environment(stage: &Stage) -> Option<PythonEnvironment> {
         no_build_isolation: python.no_build_isolation.clone(),
         ..PythonEnvironment::default()
     };
+
     match &python.source {
         PythonSource::Requirements(path) | PythonSource::Lock(path) | PythonSource::Conda(path) => {
             environment.requirements_path.clone_from(path)
@@ -183,12 +192,17 @@ pub(crate) fn secret_names(stage: &Stage, task: &Task) -> BTreeSet<SecretName> {
 
 /// Returns the patterns that select the files of an input's tree. Empty if it is taken whole.
 pub fn include_patterns<'a>(stage: &'a Stage, input: &str) -> &'a [String] {
-    let written = match &stage.preparation {
-        Some(it) => Some(&it.input).filter(|_| input == runyard_pipeline::Preparation::FILES),
+    let declared = match &stage.preparation {
+        Some(preparation) if input == runyard_pipeline::Preparation::FILES => {
+            Some(&preparation.input)
+        }
+        Some(_) => None,
         None => stage.inputs.get(input),
     };
     // The tree of a remote input has only the selected files.
-    written.filter(|it| !matches!(it.source, Source::Remote(_))).map_or(&[], |it| &it.include)
+    declared
+        .filter(|input| !matches!(input.source, Source::Remote(_)))
+        .map_or(&[], |input| &input.include)
 }
 
 /// Returns whether the leader runs the stage itself, as it does gates and deploy stages.

@@ -22,8 +22,8 @@ const MISSED_AFTER_MS: u64 = 5 * 60_000;
 /// whose name starts with `v` into a release.
 pub fn check_release_pattern(pattern: &str) -> Result<(), String> {
     check_pattern(pattern)?;
-    let first = pattern.split('/').next().unwrap_or_default();
-    if !pattern.starts_with('!') && first.contains(['*', '?', '[', '{']) {
+    let first_segment = pattern.split('/').next().unwrap_or_default();
+    if !pattern.starts_with('!') && first_segment.contains(['*', '?', '[', '{']) {
         return Err(format!(
             "`{pattern}` could mean branches or tags; write `refs/heads/{pattern}` or \
              `refs/tags/{pattern}`"
@@ -37,9 +37,15 @@ pub fn is_release_ref(patterns: &[String], default_branch: Option<&str>, git_ref
     if patterns.is_empty() {
         return default_branch.is_some() && git_ref.strip_prefix("refs/heads/") == default_branch;
     }
+
     let qualify = |pattern: &String| {
-        let (not, name) = pattern.strip_prefix('!').map_or(("", &**pattern), |name| ("!", name));
-        if name.starts_with("refs/") { pattern.clone() } else { format!("{not}refs/heads/{name}") }
+        let (negation, name) =
+            pattern.strip_prefix('!').map_or(("", &**pattern), |name| ("!", name));
+        if name.starts_with("refs/") {
+            pattern.clone()
+        } else {
+            format!("{negation}refs/heads/{name}")
+        }
     };
     matches_patterns(&patterns.iter().map(qualify).collect::<Vec<_>>(), git_ref)
 }
@@ -117,6 +123,7 @@ pub fn decide_pull_request(
                       the commit to a branch of this repository";
         return Err(NoRun::Reported(CheckOutcome::Failed(reason.to_owned())));
     }
+
     // Not a success, or any author could pass a required check with a commit message.
     if skips_ci(change.message) {
         return wait("the commit message has [skip ci]; the next commit starts a run");
@@ -133,6 +140,7 @@ pub fn decide_pull_request(
         }
         Start::Always | Start::Label(_) | Start::Comment => {}
     }
+
     Ok(match pull.requested_by {
         _ if !pull.fork || trigger.forks == Forks::Allow => Approval::NotNeeded,
         Some(user) => Approval::Given(user.to_owned()),
@@ -170,9 +178,10 @@ pub enum Firing {
 
 /// Returns the newest firing after `handled_ms`, if one has come. Earlier ones never run.
 pub fn firing(schedule: &Schedule, handled_ms: u64, now_ms: u64) -> Option<Firing> {
-    let at = schedule.last_in(handled_ms, now_ms)?;
-    let is_missed = now_ms.saturating_sub(at) > MISSED_AFTER_MS && schedule.missed == Missed::Skip;
-    Some(if is_missed { Firing::Missed(at) } else { Firing::Due(at) })
+    let due_ms = schedule.last_in(handled_ms, now_ms)?;
+    let is_missed =
+        now_ms.saturating_sub(due_ms) > MISSED_AFTER_MS && schedule.missed == Missed::Skip;
+    Some(if is_missed { Firing::Missed(due_ms) } else { Firing::Due(due_ms) })
 }
 
 #[cfg(test)]

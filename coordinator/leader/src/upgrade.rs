@@ -17,14 +17,20 @@ const FETCH_TIMEOUT_MS: u64 = 30 * 60_000;
 const HEALTHY_TIMEOUT_MS: u64 = 10 * 60_000;
 
 /// Returns the commands that advance the upgrade in progress.
-pub(crate) fn advance(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
+pub(crate) fn advance(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+) -> Vec<Command> {
     let Some(upgrade) = state.upgrade.as_deref() else { return Vec::new() };
     let mut steps: Vec<(&NodeName, UpgradeStep)> = upgrade
         .nodes
         .iter()
         .filter_map(|(name, node)| {
             let step = match node {
-                NodeUpgrade::Asked(order) => asked(live, upgrade, state, name, order, now),
+                NodeUpgrade::Asked(order) => {
+                    step_for_asked_node(soft_state, upgrade, state, name, order, now)
+                }
                 NodeUpgrade::Settling(order) => {
                     step_for_settling_node(upgrade, state, name, order, now)
                 }
@@ -33,19 +39,23 @@ pub(crate) fn advance(live: &LeaderSoftState, state: &State, now: DurationMs) ->
             Some((name, step?))
         })
         .collect();
+
     // Start the next batch only when the whole previous batch is healthy, because a faulty binary
     // may take a moment to show.
     if upgrade.state == UpgradeState::Running && upgrade.moving().next().is_none() {
-        steps.extend(next(live, state, upgrade));
+        steps.extend(next_batch(soft_state, state, upgrade));
     }
-    let step = |(node, step): (&NodeName, _)| StepUpgrade { node: node.clone(), step };
-    steps.into_iter().map(|one| Command::StepUpgrade(step(one))).collect()
+
+    let command = |(node, step): (&NodeName, _)| {
+        Command::StepUpgrade(StepUpgrade { node: node.clone(), step })
+    };
+    steps.into_iter().map(command).collect()
 }
 
 /// Returns the next step for a node that was asked to upgrade, once its agent has reported the
 /// outcome or timed out.
-fn asked(
-    live: &LeaderSoftState,
+fn step_for_asked_node(
+    soft_state: &LeaderSoftState,
     upgrade: &Upgrade,
     state: &State,
     name: &NodeName,
@@ -54,24 +64,25 @@ fn asked(
 ) -> Option<UpgradeStep> {
     let fail = |reason: String| Some(UpgradeStep::Fail { order: order.number, reason });
     let Some(node) = state.nodes.get(name) else { return fail("the node was removed".into()) };
-    match live.upgrade(name).filter(|said| said.order == order.number) {
-        Some(said) if said.done => return Some(UpgradeStep::Settle { order: order.number }),
-        Some(said) if !said.failed.is_empty() => {
-            return fail(shortened(&said.failed, 1_000));
+    match soft_state.upgrade(name).filter(|report| report.order == order.number) {
+        Some(report) if report.done => return Some(UpgradeStep::Settle { order: order.number }),
+        Some(report) if !report.failed.is_empty() => {
+            return fail(shortened(&report.failed, 1_000));
         }
         _ => {}
     }
     if node.liveness == Liveness::Lost {
         return fail("the node was lost after it was asked to upgrade".into());
     }
+
     // Allow twice the time, because the agent may also have to restore the old binary.
-    let limit = upgrade.within.0.saturating_mul(2).saturating_add(FETCH_TIMEOUT_MS);
-    if now.0.saturating_sub(order.since.0) <= limit {
+    let timeout_ms = upgrade.within.0.saturating_mul(2).saturating_add(FETCH_TIMEOUT_MS);
+    if now.0.saturating_sub(order.since.0) <= timeout_ms {
         return None;
     }
     fail(format!(
         "timed out after {} waiting for the agent to report the outcome",
-        DurationMs(limit)
+        DurationMs(timeout_ms)
     ))
 }
 
@@ -82,36 +93,42 @@ fn step_for_settling_node(
     order: &NodeUpgradeOrder,
     now: DurationMs,
 ) -> Option<UpgradeStep> {
-    let trouble = match state.nodes.get(name) {
-        Some(node) => unwell(node, order.ill),
+    let problem = match state.nodes.get(name) {
+        Some(node) => unhealthy_reason(node, order.ill),
         None => Some("the node was removed".to_owned()),
     };
-    let in_liveness = state.nodes.get(name).map_or(order.since, |node| node.liveness_since);
-    let well_since = order.since.max(in_liveness);
-    if trouble.is_none() && now.0.saturating_sub(well_since.0) >= upgrade.settle.0 {
+    let liveness_since = state.nodes.get(name).map_or(order.since, |node| node.liveness_since);
+    let healthy_since = order.since.max(liveness_since);
+    if problem.is_none() && now.0.saturating_sub(healthy_since.0) >= upgrade.settle.0 {
         return Some(UpgradeStep::Finish { order: order.number });
     }
-    let limit = HEALTHY_TIMEOUT_MS.saturating_add(upgrade.settle.0);
-    (now.0.saturating_sub(order.since.0) > limit).then(|| {
-        let trouble = trouble.unwrap_or_else(|| "its liveness is flapping".to_owned());
+
+    let timeout_ms = HEALTHY_TIMEOUT_MS.saturating_add(upgrade.settle.0);
+    (now.0.saturating_sub(order.since.0) > timeout_ms).then(|| {
+        let problem = problem.unwrap_or_else(|| "its liveness is flapping".to_owned());
         let reason = format!(
-            "on version {}, the node did not stay healthy for {}: {trouble}",
+            "on version {}, the node did not stay healthy for {}: {problem}",
             upgrade.version, upgrade.settle
         );
         UpgradeStep::Fail { order: order.number, reason }
     })
 }
 
-/// Returns why a node is unhealthy. `ill` is the number of its devices that were already unhealthy
-/// before the upgrade.
-fn unwell(node: &Node, ill: u32) -> Option<String> {
+/// Returns why a node is unhealthy. `unhealthy_before` is the number of its devices that were
+/// already unhealthy before the upgrade.
+fn unhealthy_reason(node: &Node, unhealthy_before: u32) -> Option<String> {
     if node.liveness != Liveness::Ready {
         return Some(format!("the node is {}", node.liveness.as_str()));
     }
-    let sick = node.devices.iter().filter_map(|device| device.unhealthy.as_ref());
-    let sick: Vec<&String> = sick.collect();
-    let more = (sick.len() > ill as usize).then(|| sick.last().map(ToString::to_string)).flatten();
-    node.trouble.clone().or(more)
+
+    let faults = node.devices.iter().filter_map(|device| device.unhealthy.as_ref());
+    let faults: Vec<&String> = faults.collect();
+    let new_fault = if faults.len() > unhealthy_before as usize {
+        faults.last().map(ToString::to_string)
+    } else {
+        None
+    };
+    node.trouble.clone().or(new_fault)
 }
 
 /// Time allowed for agents to open their sessions after a leader change.
@@ -119,38 +136,41 @@ const RECONNECT_TIMEOUT_MS: u64 = 15_000;
 
 /// Selects the next batch of nodes. Nodes that cannot be upgraded now are deferred, and are skipped
 /// for good once no other nodes remain.
-fn next<'a>(
-    live: &LeaderSoftState,
+fn next_batch<'a>(
+    soft_state: &LeaderSoftState,
     state: &'a State,
     upgrade: &'a Upgrade,
 ) -> Vec<(&'a NodeName, UpgradeStep)> {
     let waiting = upgrade.nodes.iter().filter(|(_, node)| **node == NodeUpgrade::Waiting);
-    let (mut ready, mut away, mut unable) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ready = Vec::new();
+    let mut deferred = Vec::new();
+    let mut skipped = Vec::new();
     for (name, _) in waiting {
-        let leave = |reason: String| (name, UpgradeStep::Leave { reason });
+        let skip = |reason: String| (name, UpgradeStep::Leave { reason });
         let Some(node) = state.nodes.get(name) else {
-            unable.push(leave("the node was removed".into()));
+            skipped.push(skip("the node was removed".into()));
             continue;
         };
-        match live.session(name) {
-            Some(session) if !session.capabilities.upgrade => unable.push(leave(
+        match soft_state.session(name) {
+            Some(session) if !session.capabilities.upgrade => skipped.push(skip(
                 "its agent does not accept remote upgrades (it is too old, or they are disabled); run \
                  `runyard agent upgrade` on the host".into(),
             )),
-            Some(_) if unwell(node, u32::MAX).is_none() => ready.push((name, UpgradeStep::Ask)),
+            Some(_) if unhealthy_reason(node, u32::MAX).is_none() => ready.push((name, UpgradeStep::Ask)),
             // Give the agents time to find a new leader first.
-            None if live.age_ms() < RECONNECT_TIMEOUT_MS && node.liveness == Liveness::Ready => return unable,
+            None if soft_state.age_ms() < RECONNECT_TIMEOUT_MS && node.liveness == Liveness::Ready => return skipped,
             _ => {
-                let why = unwell(node, u32::MAX).unwrap_or_else(|| "its agent is not connected".into());
-                away.push(leave(format!("{why}; upgrade it when it is healthy")));
+                let reason = unhealthy_reason(node, u32::MAX).unwrap_or_else(|| "its agent is not connected".into());
+                deferred.push(skip(format!("{reason}; upgrade it when it is healthy")));
             }
         }
     }
+
     if ready.is_empty() {
-        unable.extend(away);
+        skipped.extend(deferred);
     }
     ready.truncate(upgrade.batch as usize);
-    ready.into_iter().chain(unable).collect()
+    ready.into_iter().chain(skipped).collect()
 }
 
 /// Returns whether a node has been asked to download a new binary, and so may read from where the

@@ -10,9 +10,9 @@ use super::readiness::gateway_reports;
 use crate::routes;
 use crate::soft_state::LeaderSoftState;
 
-/// Returns the command that gives a revision the replicas that it needs, if it has others.
+/// Returns the command that scales a revision, if it needs another number of replicas.
 pub(super) fn scale(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     now: DurationMs,
     state: &State,
     deployment: &Deployment,
@@ -20,22 +20,26 @@ pub(super) fn scale(
 ) -> Option<Command> {
     let rule = revision.spec.options.autoscale?;
     let current = revision.wanted_replicas();
-    let concurrency = expected_concurrency(live, state, deployment, revision);
+    let concurrency = expected_concurrency(soft_state, state, deployment, revision);
+
     // A rollout compares two revisions, and a rollback needs the old one running.
     let mut needed = replicas_for(rule, concurrency).max((deployment.live().count() > 1).into());
     // A gateway that is silent may have any load.
-    let is_known =
-        gateway_reports(live, state, deployment, revision).len() == routes::gateways(state).count();
-    if !is_known || revision.state != RevisionState::Serving {
+    let all_gateways_reported = gateway_reports(soft_state, state, deployment, revision).len()
+        == routes::gateways(state).count();
+    if !all_gateways_reported || revision.state != RevisionState::Serving {
         needed = needed.max(current);
     }
+
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
-    let replicas = live
-        .serving(|memory| memory.peak_need(key, (current, needed), (now, rule.scale_down_after)));
+    let replicas = soft_state
+        .serving(|memory| memory.peak_need(key, current, needed, now, rule.scale_down_after));
     // Leave free capacity to a rollout that has yet to get its first replicas.
-    let yields =
-        deployment.rolling().is_some_and(|it| unplaced(state, deployment, it).next().is_some());
-    let replicas = if yields { replicas.min(current.max(1)) } else { replicas };
+    let yields_to_rollout = deployment
+        .rolling()
+        .is_some_and(|rolling| unplaced_replicas(state, deployment, rolling).next().is_some());
+    let replicas = if yields_to_rollout { replicas.min(current.max(1)) } else { replicas };
+
     // A replica that was wanted again while it was stopping.
     let must_restart =
         state.replicas(&deployment.project, &deployment.name, revision.number).any(|task| {
@@ -49,18 +53,20 @@ pub(super) fn scale(
 /// Returns whether a rollout should wait for the replicas that its next step needs. It has waited
 /// for `waited_ms` so far, and goes on with those that it has after the readiness timeout.
 pub(super) fn is_growing(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     deployment: &Deployment,
     revision: &Revision,
     waited_ms: u64,
 ) -> bool {
     let Some(rule) = revision.spec.options.autoscale else { return false };
-    let needed = replicas_for(rule, expected_concurrency(live, state, deployment, revision));
-    let ready =
-        gateway_reports(live, state, deployment, revision).iter().map(|it| it.ready_replicas).max();
+    let needed = replicas_for(rule, expected_concurrency(soft_state, state, deployment, revision));
+    let ready_replicas = gateway_reports(soft_state, state, deployment, revision)
+        .iter()
+        .map(|report| report.ready_replicas)
+        .max();
     deployment.serving.is_some()
-        && ready.unwrap_or(0) < needed
+        && ready_replicas.unwrap_or(0) < needed
         && waited_ms < revision.spec.ready_within.0
 }
 
@@ -68,14 +74,14 @@ pub(super) fn is_growing(
 /// could not take its share of a rollout step.
 pub(super) fn is_serving_unplaced(state: &State, deployment: &Deployment) -> bool {
     let serving = deployment.serving.and_then(|number| deployment.revision(number));
-    serving.filter(|it| it.spec.options.autoscale.is_some()).is_some_and(|serving| {
+    serving.filter(|serving| serving.spec.options.autoscale.is_some()).is_some_and(|serving| {
         let mut replicas = state.replicas(&deployment.project, &deployment.name, serving.number);
         !replicas.any(|task| serving.wants(task) && task.state == TaskState::Active)
     })
 }
 
 /// Returns those of a revision's initial replicas that wait for capacity.
-pub(super) fn unplaced<'a>(
+pub(super) fn unplaced_replicas<'a>(
     state: &'a State,
     deployment: &Deployment,
     revision: &Revision,
@@ -92,25 +98,31 @@ fn replicas_for(rule: Autoscale, concurrency: u32) -> u32 {
 /// Returns the concurrency to size a revision for. During a rollout, the new revision is sized for
 /// its next step, and the serving one for all traffic, which a rollback would give it.
 pub(super) fn expected_concurrency(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     deployment: &Deployment,
     revision: &Revision,
 ) -> u32 {
-    let of = |revision: &Revision| -> u64 {
-        gateway_reports(live, state, deployment, revision)
+    let reported_concurrency = |revision: &Revision| -> u64 {
+        gateway_reports(soft_state, state, deployment, revision)
             .iter()
-            .map(|it| u64::from(it.concurrency))
+            .map(|report| u64::from(report.concurrency))
             .sum()
     };
-    let total: u64 = deployment.live().filter(|it| deployment.weight_of(it) > 0).map(of).sum();
-    let share = match revision.state {
+    let total: u64 = deployment
+        .live()
+        .filter(|revision| deployment.weight_of(revision) > 0)
+        .map(reported_concurrency)
+        .sum();
+
+    let share_permille = match revision.state {
         RevisionState::Serving => 1000,
         state if state.is_rolling() => {
             revision.next_step().map_or(1000, |step| step.weight_permille.max(step.mirror_permille))
         }
         _ => 0,
     };
-    let expected = (total * u64::from(share)).div_ceil(1000).max(of(revision));
+    let expected =
+        (total * u64::from(share_permille)).div_ceil(1000).max(reported_concurrency(revision));
     u32::try_from(expected).unwrap_or(u32::MAX)
 }

@@ -12,7 +12,7 @@ use runyard_state::entity::{Deployment, Eligibility, Liveness, Revision, Revisio
 use runyard_state::{Command, EventKind, RevisionOutcome, RevisionStep, RevisionUpdate, State};
 use runyard_types::{DeploymentName, DurationMs, Parent, ProjectName, Resources, TaskKey};
 
-use super::autoscale::{expected_concurrency, is_serving_unplaced, unplaced};
+use super::autoscale::{expected_concurrency, is_serving_unplaced, unplaced_replicas};
 use super::commands::{advance, report, update};
 use super::rollout::can_retire_warm_revision;
 use crate::old_agents::mark_old_agents;
@@ -24,63 +24,76 @@ use crate::soft_state::LeaderSoftState;
 /// How long a warm revision is protected from eviction after it was replaced. Most bad models show
 /// immediately, and during this time gateways can fall back to it on their own. The protection does
 /// not hold against the deployment's own next revision.
-const PROTECTED: DurationMs = DurationMs(60_000);
+const WARM_PROTECTION: DurationMs = DurationMs(60_000);
 
 /// How long unavailable nodes and devices still count as capacity that will return, so that a brief
 /// outage does not stop the serving revision. Waiting any longer would make the new revision wait
 /// in vain and fail.
-const TIMEOUT: DurationMs = DurationMs(5 * 60_000);
+const OUTAGE_GRACE: DurationMs = DurationMs(5 * 60_000);
 
-const BOTH_NEEDED: &str = "not enough capacity for two revisions, which a blue-green or shadow rollout \
+const NEEDS_BOTH_REVISIONS: &str = "not enough capacity for two revisions, which a blue-green or shadow rollout \
     and an approval need; add capacity, or remove `rollout` to replace the old revision with downtime";
 
 /// Returns a command that frees capacity for queued work, if there is one. `now` is on the elapsed
 /// clock.
-pub(super) fn make(live: &LeaderSoftState, state: &State, now: DurationMs) -> Option<Command> {
+pub(super) fn free_capacity(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+) -> Option<Command> {
     let queue = demands(state, now, 1).list;
     if queue.is_empty() {
         return None;
     }
+
     // Count stopping attempts as already freed, so that nothing else is evicted for the same
     // demand.
     let mut fleet = without(state, cluster(state), |_, attempt| attempt.stop.is_some());
-    mark_old_agents(live, &mut fleet);
-    add_sharing(live, state, now, &mut fleet);
-    retire(live, state, now, &fleet, &queue).or_else(|| replace(live, state, now, &fleet, &queue))
+    mark_old_agents(soft_state, &mut fleet);
+    add_sharing(soft_state, state, now, &mut fleet);
+    evict_warm_revision(soft_state, state, now, &fleet, &queue)
+        .or_else(|| make_capacity_for_rollout(soft_state, state, now, &fleet, &queue))
 }
 
 /// Retires the oldest warm revision whose removal would let a queued task be placed.
-fn retire(
-    live: &LeaderSoftState,
+fn evict_warm_revision(
+    soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
     fleet: &ClusterSnapshot,
     queue: &[Demand],
 ) -> Option<Command> {
     let warm = state.deployments.values().flat_map(|deployment| {
-        let warm = deployment.revisions.iter().filter(|r| r.state == RevisionState::Warm);
+        let warm =
+            deployment.revisions.iter().filter(|revision| revision.state == RevisionState::Warm);
         warm.map(move |revision| (deployment, revision))
     });
     let mut warm: Vec<(&Arc<Deployment>, &Revision)> = warm.collect();
     warm.sort_by_key(|(_, revision)| revision.since);
     warm.retain(|(deployment, revision)| {
-        can_retire_warm_revision(live, state, deployment, revision)
+        can_retire_warm_revision(soft_state, state, deployment, revision)
     });
-    let limits = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
+
+    let options = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
     warm.into_iter().find_map(|(deployment, revision)| {
-        let then =
-            without(state, fleet.clone(), |task, _| is_of(task, deployment, revision.number));
-        let protected = now.0.saturating_sub(revision.since.0) < PROTECTED.0;
-        let next = deployment.rolling().map(|rolling| rolling.number);
-        let task = gain(fleet, &then, queue, &limits)
-            .into_iter()
-            .find(|task| !protected || next.is_some_and(|next| is_of(task, deployment, next)))?;
-        let by = match task.project == deployment.project {
-            true => task.to_string(),
-            false => "a task in another project".to_owned(),
+        let fleet_after = without(state, fleet.clone(), |task, _| {
+            is_replica_of(task, deployment, revision.number)
+        });
+        let is_protected = now.0.saturating_sub(revision.since.0) < WARM_PROTECTION.0;
+        let next_revision = deployment.rolling().map(|rolling| rolling.number);
+        let task = gain(fleet, &fleet_after, queue, &options).into_iter().find(|task| {
+            !is_protected
+                || next_revision
+                    .is_some_and(|next_revision| is_replica_of(task, deployment, next_revision))
+        })?;
+
+        let beneficiary = if task.project == deployment.project {
+            task.to_string()
+        } else {
+            "a task in another project".to_owned()
         };
         let reason = format!(
-            "evicted to free capacity for {by}; `runyard rollback {}` can restart it",
+            "evicted to free capacity for {beneficiary}; `runyard rollback {}` can restart it",
             deployment.name
         );
         Some(advance(deployment, revision.number, RevisionStep::Retire, reason))
@@ -89,60 +102,74 @@ fn retire(
 
 /// Stops the serving revision for a new one that is waiting for capacity, if both would not fit
 /// even on an otherwise empty fleet.
-fn replace(
-    live: &LeaderSoftState,
+fn make_capacity_for_rollout(
+    soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
     fleet: &ClusterSnapshot,
     queue: &[Demand],
 ) -> Option<Command> {
     state.deployments.values().find_map(|deployment| {
-        let rolling = deployment.rolling().filter(|r| r.state == RevisionState::Starting)?;
+        let rolling =
+            deployment.rolling().filter(|revision| revision.state == RevisionState::Starting)?;
         let serving = deployment.revision(deployment.serving?)?;
         if rolling.progress.paused_by.is_some()
-            || !(queue.iter().any(|demand| is_of(&demand.key, deployment, rolling.number))
+            || !(queue.iter().any(|demand| is_replica_of(&demand.key, deployment, rolling.number))
                 || rolling.next_step().is_some() && is_serving_unplaced(state, deployment))
         {
             return None;
         }
-        let copies = |revision: &Revision| replica_demands(deployment, revision);
-        let is_early = now.0.saturating_sub(rolling.since.0) < TIMEOUT.0;
-        let mut all = if is_early { whole(state, now) } else { emptied(cluster(state)) };
-        mark_old_agents(live, &mut all);
+
+        let demands_of = |revision: &Revision| replica_demands(deployment, revision);
+        let is_within_grace = now.0.saturating_sub(rolling.since.0) < OUTAGE_GRACE.0;
+        let mut empty_fleet = if is_within_grace {
+            expected_empty_fleet(state, now)
+        } else {
+            emptied(cluster(state))
+        };
+        mark_old_agents(soft_state, &mut empty_fleet);
         let waiting: Vec<Demand> =
-            unplaced(state, deployment, rolling).map(|task| demand(state, task)).collect();
-        if fit(&all, &[copies(serving), copies(rolling)].concat()) {
-            return shrink(live, state, fleet, (deployment, serving), &waiting);
+            unplaced_replicas(state, deployment, rolling).map(|task| demand(state, task)).collect();
+        if all_fit(&empty_fleet, &[demands_of(serving), demands_of(rolling)].concat()) {
+            return scale_down_serving(soft_state, state, fleet, deployment, serving, &waiting);
         }
+
         if needs_both_revisions(&rolling.spec.options.steps) {
-            let failed = RevisionOutcome::Failed { reason: BOTH_NEEDED.to_owned() };
-            return Some(report(deployment, rolling.number, failed, (0, 0)));
+            let failed = RevisionOutcome::Failed { reason: NEEDS_BOTH_REVISIONS.to_owned() };
+            return Some(report(deployment, rolling.number, failed, 0, 0));
         }
-        let then = without(state, fleet.clone(), |task, _| is_of(task, deployment, serving.number));
+
+        let fleet_after = without(state, fleet.clone(), |task, _| {
+            is_replica_of(task, deployment, serving.number)
+        });
         // Stopping the serving revision is useless if other work also holds the capacity.
-        fit(&then, &waiting)
+        all_fit(&fleet_after, &waiting)
             .then(|| advance(deployment, rolling.number, RevisionStep::MakeRoom, String::new()))
     })
 }
 
 /// Scales the serving revision down just enough for the first replicas of its successor. Otherwise
 /// a slow revision that has grown to fill the fleet could never be replaced or rolled back.
-fn shrink(
-    live: &LeaderSoftState,
+fn scale_down_serving(
+    soft_state: &LeaderSoftState,
     state: &State,
     fleet: &ClusterSnapshot,
-    (deployment, serving): (&Deployment, &Revision),
+    deployment: &Deployment,
+    serving: &Revision,
     waiting: &[Demand],
 ) -> Option<Command> {
-    let fits_beside = |kept: &u32| {
-        let is_removed =
-            |task: &TaskKey| is_of(task, deployment, serving.number) && task.index >= Some(*kept);
-        fit(&without(state, fleet.clone(), |task, _| is_removed(task)), waiting)
+    let fits_beside = |remaining_replicas: &u32| {
+        let is_removed = |task: &TaskKey| {
+            is_replica_of(task, deployment, serving.number)
+                && task.index >= Some(*remaining_replicas)
+        };
+        all_fit(&without(state, fleet.clone(), |task, _| is_removed(task)), waiting)
     };
     let counts: Vec<u32> = (serving.spec.replicas..serving.wanted_replicas()).collect();
     let replicas = *counts.get(counts.partition_point(fits_beside).checked_sub(1)?)?;
-    let concurrency = expected_concurrency(live, state, deployment, serving);
-    (!fit(fleet, waiting))
+
+    let concurrency = expected_concurrency(soft_state, state, deployment, serving);
+    (!all_fit(fleet, waiting))
         .then(|| update(deployment, serving, RevisionUpdate::Scale { replicas, concurrency }))
 }
 
@@ -155,23 +182,31 @@ pub fn rollout_capacity_warning(
 ) -> Option<String> {
     let deployment = state.deployment(project, &deploy.name)?;
     let serving = deployment.revision(deployment.serving?)?;
-    let next = deployment.newest() + 1;
+    let next_revision = deployment.newest() + 1;
     let in_container = stage.image.is_some();
-    let new = copies(deployment, next, &stage.resources, in_container, deploy.replicas);
-    let old = replica_demands(deployment, serving);
+    let new_demands = identical_demands(
+        deployment,
+        next_revision,
+        &stage.resources,
+        in_container,
+        deploy.replicas,
+    );
+    let old_demands = replica_demands(deployment, serving);
+
     // Use only the current capacity, because unavailable nodes may never return.
     let fleet = emptied(cluster(state));
     // A revision that does not fit even alone is reported like any other stage that does not fit.
-    if !fit(&fleet, &new) || fit(&fleet, &[old, new].concat()) {
+    if !all_fit(&fleet, &new_demands) || all_fit(&fleet, &[old_demands, new_demands].concat()) {
         return None;
     }
     if needs_both_revisions(&deploy.options.steps) {
-        return Some(format!("stage {} will fail: {BOTH_NEEDED}", stage.name));
+        return Some(format!("stage {} will fail: {NEEDS_BOTH_REVISIONS}", stage.name));
     }
-    let measured = match last_startup_duration(state, project, &deploy.name) {
-        Some(took) => {
+
+    let downtime_note = match last_startup_duration(state, project, &deploy.name) {
+        Some(duration) => {
             format!(
-                ": the last start took {took}, and a rollback is a cold start that would take as long"
+                ": the last start took {duration}, and a rollback is a cold start that would take as long"
             )
         }
         None => ", or during a rollback, which is a cold start".to_owned(),
@@ -179,7 +214,7 @@ pub fn rollout_capacity_warning(
     Some(format!(
         "stage {}: not enough capacity for two revisions of {}: revision {} will be stopped before the new \
          one starts (recreate), and restarted if the new one fails. No requests are served in the \
-         meantime{measured}. Once the new revision is serving, gateways cannot roll back automatically: if \
+         meantime{downtime_note}. Once the new revision is serving, gateways cannot roll back automatically: if \
          it turns out to be bad, use `runyard rollback {}`",
         stage.name, deploy.name, serving.number, deploy.name
     ))
@@ -201,18 +236,18 @@ fn last_startup_duration(
                     && matches!(state.as_str(), "canary" | "serving")
                     // Use the revision's earliest such event: a serving revision may have been a
                     // canary first.
-                    && ready.is_none_or(|(known, _)| known == *revision) =>
+                    && ready.is_none_or(|(ready_revision, _)| ready_revision == *revision) =>
             {
                 ready = Some((*revision, event));
             }
             EventKind::RevisionCreated { deployment, revision, .. } if deployment == name => {
                 // Skip a rollback that started serving in the same log entry that created it, which
                 // says nothing about startup time.
-                if let Some((known, moved)) = ready.take()
-                    && known == *revision
-                    && moved.number.0 > event.number.0
+                if let Some((ready_revision, ready_event)) = ready.take()
+                    && ready_revision == *revision
+                    && ready_event.number.0 > event.number.0
                 {
-                    return Some(moved.at.since(event.at));
+                    return Some(ready_event.at.since(event.at));
                 }
             }
             _ => {}
@@ -224,13 +259,18 @@ fn last_startup_duration(
 /// Returns a scheduler demand for each of a revision's replicas, whether or not they exist.
 fn replica_demands(deployment: &Deployment, revision: &Revision) -> Vec<Demand> {
     let spec = &revision.spec;
-    let all =
-        copies(deployment, revision.number, &spec.resources, spec.image.is_some(), spec.replicas);
+    let demands = identical_demands(
+        deployment,
+        revision.number,
+        &spec.resources,
+        spec.image.is_some(),
+        spec.replicas,
+    );
     let needs_new_agent = spec.uses_new_features();
-    all.into_iter().map(|demand| Demand { needs_new_agent, ..demand }).collect()
+    demands.into_iter().map(|demand| Demand { needs_new_agent, ..demand }).collect()
 }
 
-fn copies(
+fn identical_demands(
     deployment: &Deployment,
     number: u32,
     resources: &Resources,
@@ -238,30 +278,34 @@ fn copies(
     replicas: u32,
 ) -> Vec<Demand> {
     let parent = Parent::Revision { deployment: deployment.name.clone(), revision: number };
-    let copy = |index| {
-        let (project, parent) = (deployment.project.clone(), parent.clone());
-        let key = TaskKey { project, parent, index: Some(index) };
+    let replica_demand = |index| {
+        let key = TaskKey {
+            project: deployment.project.clone(),
+            parent: parent.clone(),
+            index: Some(index),
+        };
         Demand { container, ..Demand::new(key, resources.clone()) }
     };
-    (0..replicas).map(copy).collect()
+    (0..replicas).map(replica_demand).collect()
 }
 
-fn fit(fleet: &ClusterSnapshot, demands: &[Demand]) -> bool {
-    let limits = PassOptions { reasons: false, ..PassOptions::default() };
-    schedule(fleet, demands, &limits).waiting.is_empty()
+fn all_fit(fleet: &ClusterSnapshot, demands: &[Demand]) -> bool {
+    let options = PassOptions { reasons: false, ..PassOptions::default() };
+    schedule(fleet, demands, &options).waiting.is_empty()
 }
 
 /// Returns the empty fleet, including capacity that is likely to return soon. That excludes
-/// draining nodes and nodes that have been away for `TIMEOUT`.
-fn whole(state: &State, now: DurationMs) -> ClusterSnapshot {
+/// draining nodes and nodes that have been away for `OUTAGE_GRACE`.
+fn expected_empty_fleet(state: &State, now: DurationMs) -> ClusterSnapshot {
     let mut fleet = emptied(cluster(state));
     for node in state.nodes.values() {
         let is_away = node.liveness != Liveness::Ready
-            && now.0.saturating_sub(node.liveness_since.0) >= TIMEOUT.0;
+            && now.0.saturating_sub(node.liveness_since.0) >= OUTAGE_GRACE.0;
         let Some(entry) = fleet.nodes.get_mut(&node.name) else { continue };
         if is_away || node.eligibility == Eligibility::Draining {
             continue;
         }
+
         entry.availability = Availability::Open;
         entry.devices.iter_mut().for_each(|device| device.withheld = None);
     }
@@ -269,7 +313,7 @@ fn whole(state: &State, now: DurationMs) -> ClusterSnapshot {
 }
 
 /// Returns whether `task` is a replica of revision `number` of `deployment`.
-fn is_of(task: &TaskKey, deployment: &Deployment, number: u32) -> bool {
+fn is_replica_of(task: &TaskKey, deployment: &Deployment, number: u32) -> bool {
     task.project == deployment.project
         && matches!(&task.parent, Parent::Revision { deployment: name, revision }
             if *name == deployment.name && *revision == number)
@@ -305,9 +349,9 @@ mod tests {
         number
     }
 
-    /// Returns the revision, step and reason of the command that `make` proposes now.
+    /// Returns the revision, step and reason of the command that `free_capacity` proposes now.
     fn made(env: &StateFixture) -> Option<(u32, RevisionStep, String)> {
-        match make(&LeaderSoftState::new(), &env.state, env.state.clock.elapsed)? {
+        match free_capacity(&LeaderSoftState::new(), &env.state, env.state.clock.elapsed)? {
             Command::AdvanceRevision(step) => Some((step.revision, step.to, step.reason)),
             other => panic!("{other:?}"),
         }
@@ -327,7 +371,7 @@ mod tests {
         assert_eq!(made(&env), None, "nothing waits");
         train(&mut env, 1);
         assert_eq!(made(&env), None, "gateways may need it yet");
-        env.pass(PROTECTED.0);
+        env.pass(WARM_PROTECTION.0);
         let (revision, step, reason) = made(&env).expect("it gives way");
         assert_eq!((revision, step), (1, RevisionStep::Retire));
         assert!(
@@ -349,7 +393,7 @@ mod tests {
             "version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } } }\n",
         );
         env.queue_task(TaskKey::parse(&other, "t-1/a").expect("a task"), Vec::new());
-        env.pass(PROTECTED.0);
+        env.pass(WARM_PROTECTION.0);
         let (_, _, reason) = made(&env).expect("it gives way");
         assert!(
             reason.starts_with("evicted to free capacity for a task in another project;"),
@@ -362,7 +406,7 @@ mod tests {
         let mut env = serving(2);
         serve(&mut env, "n1:1");
         train(&mut env, 2);
-        env.pass(PROTECTED.0);
+        env.pass(WARM_PROTECTION.0);
         assert_eq!(made(&env), None, "the other device serves");
     }
 
@@ -438,7 +482,7 @@ mod tests {
             }
             env.deploy(1, None);
             assert_eq!(made(&env), None, "{what} a moment ago");
-            env.pass(TIMEOUT.0);
+            env.pass(OUTAGE_GRACE.0);
             assert!(frees_capacity(&env), "{what} for long: {:?}", made(&env));
         }
     }
@@ -447,7 +491,7 @@ mod tests {
     fn rollout_does_not_wait_for_long_lost_or_draining_node() {
         let mut env = spare();
         lose(&mut env);
-        env.pass(TIMEOUT.0);
+        env.pass(OUTAGE_GRACE.0);
         env.deploy(1, None);
         assert!(frees_capacity(&env), "lost long before: {:?}", made(&env));
         let mut env = spare();

@@ -19,15 +19,16 @@ pub(super) fn advance(
 pub(super) fn report(
     deployment: &Deployment,
     revision: u32,
-    what: RevisionOutcome,
-    (requests, errors): (u64, u64),
+    outcome: RevisionOutcome,
+    requests: u64,
+    errors: u64,
 ) -> Command {
     let (project, deployment) = (deployment.project.clone(), deployment.name.clone());
     Command::ReportRevision(ReportRevision {
         project,
         deployment,
         revision,
-        what,
+        what: outcome,
         requests,
         errors,
     })

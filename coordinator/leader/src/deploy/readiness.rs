@@ -17,70 +17,80 @@ const DETAIL_BYTES_MAX: usize = 500;
 
 /// Returns the commands that record newly passed checks.
 pub(super) fn passed_checks(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     deployment: &Deployment,
     revision: &Revision,
 ) -> Vec<Command> {
-    unchecked(state, deployment, revision)
-        .filter(|(task, attempt)| report(live, task, attempt).is_some_and(|report| report.ready))
+    unchecked_replicas(state, deployment, revision)
+        .filter(|(task, attempt)| {
+            worker_report(soft_state, task, attempt).is_some_and(|report| report.ready)
+        })
         .map(|(task, attempt)| {
-            let (replica, attempt) = (task.key.index.unwrap_or(0), attempt.number);
-            update(deployment, revision, RevisionUpdate::ReplicaReady { replica, attempt })
+            let replica = task.key.index.unwrap_or(0);
+            update(
+                deployment,
+                revision,
+                RevisionUpdate::ReplicaReady { replica, attempt: attempt.number },
+            )
         })
         .collect()
 }
 
 /// Returns whether a replica runs and has yet to pass its check. Gateways do not know of it.
 pub(super) fn awaits_check(state: &State, deployment: &Deployment, revision: &Revision) -> bool {
-    unchecked(state, deployment, revision).next().is_some()
+    unchecked_replicas(state, deployment, revision).next().is_some()
 }
 
 /// Returns whether to wait for a gateway that would still answer from the old revision, or not at
 /// all. One that cannot reach the replicas is left behind well before it would fail the rollout.
 pub(super) fn awaits_gateway(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     now: DurationMs,
     state: &State,
     deployment: &Deployment,
     revision: &Revision,
 ) -> bool {
     let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
-    let longest =
+    let longest_uptime =
         replicas.filter_map(|task| Some(uptime(now, state, running_attempt(task)?))).max();
-    longest.is_some_and(|uptime| uptime.0 < revision.spec.ready_within.0 / 2)
-        && gateway_reports(live, state, deployment, revision).iter().any(|report| !report.ready)
+    longest_uptime.is_some_and(|uptime| uptime.0 < revision.spec.ready_within.0 / 2)
+        && gateway_reports(soft_state, state, deployment, revision)
+            .iter()
+            .any(|report| !report.ready)
 }
 
 /// Returns the reports of the gateways that are connected.
 pub(super) fn gateway_reports(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     deployment: &Deployment,
     revision: &Revision,
 ) -> Vec<RevisionReport> {
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
-    routes::gateways(state).filter_map(|node| live.node_revision_report(&node.name, &key)).collect()
+    routes::gateways(state)
+        .filter_map(|node| soft_state.node_revision_report(&node.name, &key))
+        .collect()
 }
 
 /// Returns an attempt that has not passed its check within the revision's timeout, and the reason.
-pub(super) fn timed_out(
-    live: &LeaderSoftState,
+pub(super) fn timed_out_attempt(
+    soft_state: &LeaderSoftState,
     now: DurationMs,
     state: &State,
     deployment: &Deployment,
     revision: &Revision,
 ) -> Option<(AttemptKey, String)> {
-    let within = revision.spec.ready_within;
-    unchecked(state, deployment, revision).find_map(|(task, attempt)| {
-        let report = report(live, task, attempt).filter(|report| !report.ready)?;
+    let timeout = revision.spec.ready_within;
+    unchecked_replicas(state, deployment, revision).find_map(|(task, attempt)| {
+        let report = worker_report(soft_state, task, attempt).filter(|report| !report.ready)?;
         let detail = match report.not_ready.as_str() {
             "" => "its check has not finished".to_owned(),
             detail => shortened(detail, DETAIL_BYTES_MAX),
         };
         let key = AttemptKey { task: task.key.clone(), number: attempt.number };
-        (uptime(now, state, attempt) >= within)
-            .then(|| (key, format!("not ready within {within}: {detail}")))
+        (uptime(now, state, attempt) >= timeout)
+            .then(|| (key, format!("not ready within {timeout}: {detail}")))
     })
 }
 
@@ -99,7 +109,7 @@ pub(super) fn workers_are_ready(
     })
 }
 
-fn unchecked<'a>(
+fn unchecked_replicas<'a>(
     state: &'a State,
     deployment: &'a Deployment,
     revision: &'a Revision,
@@ -110,12 +120,17 @@ fn unchecked<'a>(
         .filter_map(|task| Some((&**task, running_attempt(task)?)))
 }
 
-fn report(live: &LeaderSoftState, task: &Task, attempt: &Attempt) -> Option<WorkerReport> {
+fn worker_report(
+    soft_state: &LeaderSoftState,
+    task: &Task,
+    attempt: &Attempt,
+) -> Option<WorkerReport> {
     let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
-    live.worker(&WorkerKey { attempt, rank: 0 })
+    soft_state.worker(&WorkerKey { attempt, rank: 0 })
 }
 
 fn uptime(now: DurationMs, state: &State, attempt: &Attempt) -> DurationMs {
-    let until_last_entry = attempt.started_at.map_or(0, |at| state.clock.wall.since(at).0);
+    let until_last_entry =
+        attempt.started_at.map_or(0, |started_at| state.clock.wall.since(started_at).0);
     DurationMs(until_last_entry.saturating_add(now.0.saturating_sub(state.clock.elapsed.0)))
 }

@@ -18,125 +18,140 @@ const REASON_BYTES_MAX: usize = 1_000;
 
 /// Returns the command that is due for a revision at `now` on the elapsed clock, and the delay in
 /// milliseconds until the next check.
-pub(super) fn judge(
-    live: &LeaderSoftState,
+pub(super) fn next_command(
+    soft_state: &LeaderSoftState,
     now: u64,
     state: &State,
     deployment: &Deployment,
     revision: &Revision,
 ) -> (Option<Command>, Option<u64>) {
-    let reports =
-        live.revision(&(deployment.project.clone(), deployment.name.clone(), revision.number));
-    let (elapsed, now) = (now.saturating_sub(revision.since.0), DurationMs(now));
-    let observed = ObservedRevision { live, state, deployment, revision, reports, now, elapsed };
+    let reports = soft_state.revision(&(
+        deployment.project.clone(),
+        deployment.name.clone(),
+        revision.number,
+    ));
+    let elapsed_ms = now.saturating_sub(revision.since.0);
+    let now = DurationMs(now);
+    let observed =
+        ObservedRevision { soft_state, state, deployment, revision, reports, now, elapsed_ms };
+
     let command = match revision.state {
-        RevisionState::Starting => observed.starting(),
-        RevisionState::Canary => observed.gateway_rollback().or_else(|| observed.in_step()),
+        RevisionState::Starting => observed.advance_starting(),
+        RevisionState::Canary => observed.gateway_rollback().or_else(|| observed.advance_canary()),
         RevisionState::Serving => observed
             .gateway_rollback()
-            .or_else(|| observed.counted())
-            .or_else(|| observed.alarm())
+            .or_else(|| observed.record_request_counts())
+            .or_else(|| observed.update_alarm())
             .or_else(|| observed.restart_unready()),
-        RevisionState::Warm => observed.warm(),
+        RevisionState::Warm => observed.retire_warm(),
         RevisionState::Retired | RevisionState::RolledBack | RevisionState::Failed => {
             return (None, None);
         }
     };
-    let hold_left = revision.step().map(|step| step.hold.0.saturating_sub(elapsed));
-    (command, Some(hold_left.filter(|left| *left > 0).unwrap_or(POLL_MS)))
+
+    let remaining_hold_ms = revision.step().map(|step| step.hold.0.saturating_sub(elapsed_ms));
+    (command, Some(remaining_hold_ms.filter(|ms| *ms > 0).unwrap_or(POLL_MS)))
 }
 
 /// A revision with the gateways' reports on it.
 struct ObservedRevision<'a> {
-    live: &'a LeaderSoftState,
+    soft_state: &'a LeaderSoftState,
     state: &'a State,
     deployment: &'a Deployment,
     revision: &'a Revision,
     reports: Vec<RevisionReport>,
     now: DurationMs,
     /// Milliseconds in the current state or step.
-    elapsed: u64,
+    elapsed_ms: u64,
 }
 
 impl ObservedRevision<'_> {
-    fn starting(&self) -> Option<Command> {
-        let Self { live, state, deployment, revision, now, elapsed, .. } = *self;
-        if let Some(reason) = self.failure() {
+    fn advance_starting(&self) -> Option<Command> {
+        let Self { soft_state, state, deployment, revision, now, elapsed_ms, .. } = *self;
+        if let Some(reason) = self.failure_reason() {
             return Some(self.report(RevisionOutcome::Failed { reason }));
         }
+
         let is_ready = match revision.spec.protocol {
             Protocol::None => readiness::workers_are_ready(now, state, deployment, revision),
             Protocol::Http | Protocol::Grpc => self.reports.iter().any(|report| report.ready),
         };
         if !is_ready {
-            let is_late = elapsed > revision.spec.ready_within.0.saturating_add(PREPARE_MS_MAX);
+            let is_late = elapsed_ms > revision.spec.ready_within.0.saturating_add(PREPARE_MS_MAX);
             // A paused revision may have been ready long ago, and a new leader has no reports yet.
             let reason = (is_late && revision.progress.paused_by.is_none()).then(|| {
-                let seconds = elapsed / 1_000;
+                let seconds = elapsed_ms / 1_000;
                 format!(
                     "timed out after {seconds} s waiting for replicas to be placed and prepared"
                 )
             });
             return reason.map(|reason| self.report(RevisionOutcome::Failed { reason }));
         }
+
         let has_steps = deployment.serving.is_some() && revision.next_step().is_some();
         if revision.progress.paused_by.is_some()
             || has_steps && autoscale::is_serving_unplaced(state, deployment)
-            || readiness::awaits_gateway(live, now, state, deployment, revision)
+            || readiness::awaits_gateway(soft_state, now, state, deployment, revision)
             || readiness::awaits_check(state, deployment, revision)
-            || autoscale::is_growing(live, state, deployment, revision, elapsed)
+            || autoscale::is_growing(soft_state, state, deployment, revision, elapsed_ms)
         {
             return None;
         }
+
         Some(self.advance(if has_steps { RevisionStep::Canary } else { RevisionStep::Serving }))
     }
 
-    fn in_step(&self) -> Option<Command> {
-        let Self { live, state, deployment, revision, .. } = *self;
-        if let Some(reason) = self.failure().or_else(|| self.reported_alarm()) {
+    fn advance_canary(&self) -> Option<Command> {
+        let Self { soft_state, state, deployment, revision, .. } = *self;
+        if let Some(reason) = self.failure_reason().or_else(|| self.reported_alarm()) {
             let affected = self.sum(|report| report.errors);
             return Some(self.report(RevisionOutcome::RolledBack { reason, affected }));
         }
-        let (step, progress) = (revision.step()?, &revision.progress);
-        let overdue = self.elapsed.checked_sub(step.hold.0)?;
+
+        let step = revision.step()?;
+        let progress = &revision.progress;
+        let overdue_ms = self.elapsed_ms.checked_sub(step.hold.0)?;
         let is_down = !self.reports.is_empty() && self.reports.iter().all(|report| !report.ready);
         if is_down
             || progress.paused_by.is_some()
             || progress.awaits_approval
-            || autoscale::is_growing(live, state, deployment, revision, overdue)
+            || autoscale::is_growing(soft_state, state, deployment, revision, overdue_ms)
         {
             return None;
         }
-        Some(match revision.spec.options.steps.is_empty() {
-            // A single canary step must also work before state version 4.
-            true => self.advance(RevisionStep::Serving),
-            false => {
-                update(deployment, revision, RevisionUpdate::FinishStep { step: progress.step })
-            }
-        })
+
+        // A single canary step must also work before state version 4.
+        if revision.spec.options.steps.is_empty() {
+            return Some(self.advance(RevisionStep::Serving));
+        }
+        Some(update(deployment, revision, RevisionUpdate::FinishStep { step: progress.step }))
     }
 
     /// Returns why a revision that is rolling out cannot go on.
-    fn failure(&self) -> Option<String> {
-        let Self { live, state, deployment, revision, now, .. } = *self;
-        let scales = revision.spec.options.autoscale.is_some();
-        let ended = state
+    fn failure_reason(&self) -> Option<String> {
+        let Self { soft_state, state, deployment, revision, now, .. } = *self;
+        let has_autoscale = revision.spec.options.autoscale.is_some();
+        let ended_reason = state
             .replicas(&deployment.project, &deployment.name, revision.number)
-            .filter(|task| revision.wants(task) && !(scales && task.state == TaskState::Cancelled))
+            .filter(|task| {
+                revision.wants(task) && !(has_autoscale && task.state == TaskState::Cancelled)
+            })
             .find(|task| task.state.is_final())
             .map(|task| format!("replica {} ended: {}", task.key, task.reason));
-        let unready = self.reports.iter().find(|report| report.failed).map(|report| {
+        let unready_reason = self.reports.iter().find(|report| report.failed).map(|report| {
             if report.reason.is_empty() { report.detail.clone() } else { report.reason.clone() }
         });
-        ended
-            .or(unready)
-            .or_else(|| Some(readiness::timed_out(live, now, state, deployment, revision)?.1))
+
+        ended_reason.or(unready_reason).or_else(|| {
+            Some(readiness::timed_out_attempt(soft_state, now, state, deployment, revision)?.1)
+        })
     }
 
     /// Restarts a replica of a serving revision that does not pass its agent's check.
     fn restart_unready(&self) -> Option<Command> {
-        let Self { live, state, deployment, revision, now, .. } = *self;
-        let (attempt, reason) = readiness::timed_out(live, now, state, deployment, revision)?;
+        let Self { soft_state, state, deployment, revision, now, .. } = *self;
+        let (attempt, reason) =
+            readiness::timed_out_attempt(soft_state, now, state, deployment, revision)?;
         Some(Command::StopAttempt(StopAttempt {
             attempt,
             cause: Cause::Failure,
@@ -152,18 +167,20 @@ impl ObservedRevision<'_> {
         if number <= self.deployment.latch && self.deployment.successor(number).is_none() {
             return None;
         }
+
         let reason = self.reports.iter().find(|report| report.rolled_back)?.reason.clone();
         let affected = self.sum(|report| report.affected);
         Some(self.report(RevisionOutcome::RolledBack { reason, affected }))
     }
 
-    fn counted(&self) -> Option<Command> {
-        let known = self.revision.requests;
-        let has_grown = self.sum(|report| report.requests) > known + known / 10 + 100;
+    fn record_request_counts(&self) -> Option<Command> {
+        let recorded_requests = self.revision.requests;
+        let has_grown =
+            self.sum(|report| report.requests) > recorded_requests + recorded_requests / 10 + 100;
         has_grown.then(|| self.report(RevisionOutcome::Counted))
     }
 
-    fn alarm(&self) -> Option<Command> {
+    fn update_alarm(&self) -> Option<Command> {
         let epoch = self.revision.progress.watch_epoch;
         let change = match &self.revision.progress.alarm {
             _ if !self.state.has_rollout_steps() => return None,
@@ -179,23 +196,25 @@ impl ObservedRevision<'_> {
 
     fn reported_alarm(&self) -> Option<String> {
         let epoch = self.revision.progress.watch_epoch;
-        let report =
-            self.reports.iter().find(|it| !it.alarm.is_empty() && it.watch_epoch == epoch)?;
+        let report = self
+            .reports
+            .iter()
+            .find(|report| !report.alarm.is_empty() && report.watch_epoch == epoch)?;
         Some(shortened(&report.alarm, REASON_BYTES_MAX))
     }
 
-    fn warm(&self) -> Option<Command> {
-        let Self { live, state, deployment, revision, elapsed, .. } = *self;
+    fn retire_warm(&self) -> Option<Command> {
+        let Self { soft_state, state, deployment, revision, elapsed_ms, .. } = *self;
         // Only the newest warm revision is kept for rollback. An older one would only tie up
         // capacity.
         let has_newer = (deployment.live())
             .any(|other| other.number > revision.number && other.state == RevisionState::Warm);
         // A worker fetches its own work, so it cannot stand by.
-        let is_over = has_newer
+        let should_retire = has_newer
             || revision.spec.protocol == Protocol::None
-            || elapsed >= revision.spec.keep_warm.0
-                && can_retire_warm_revision(live, state, deployment, revision);
-        is_over.then(|| self.advance(RevisionStep::Retire))
+            || elapsed_ms >= revision.spec.keep_warm.0
+                && can_retire_warm_revision(soft_state, state, deployment, revision);
+        should_retire.then(|| self.advance(RevisionStep::Retire))
     }
 
     fn sum(&self, count: fn(&RevisionReport) -> u64) -> u64 {
@@ -206,9 +225,10 @@ impl ObservedRevision<'_> {
         advance(self.deployment, self.revision.number, to, String::new())
     }
 
-    fn report(&self, what: RevisionOutcome) -> Command {
-        let counts = (self.sum(|report| report.requests), self.sum(|report| report.errors));
-        report(self.deployment, self.revision.number, what, counts)
+    fn report(&self, outcome: RevisionOutcome) -> Command {
+        let requests = self.sum(|report| report.requests);
+        let errors = self.sum(|report| report.errors);
+        report(self.deployment, self.revision.number, outcome, requests, errors)
     }
 }
 
@@ -216,19 +236,20 @@ impl ObservedRevision<'_> {
 /// healthy. A gateway that has rolled back on its own, and not reported that yet, sends all its
 /// traffic to the warm revision.
 pub(super) fn can_retire_warm_revision(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     deployment: &Deployment,
     revision: &Revision,
 ) -> bool {
-    let Some(serving) =
-        deployment.serving.filter(|_| deployment.fallback() == Some(revision.number))
-    else {
+    let Some(serving) = deployment.serving else { return true };
+    if deployment.fallback() != Some(revision.number) {
         return true;
-    };
+    }
+
     let key = (deployment.project.clone(), deployment.name.clone(), serving);
     routes::gateways(state).all(|node| {
-        live.node_revision_report(&node.name, &key)
-            .is_some_and(|said| said.ready && !said.rolled_back)
+        soft_state
+            .node_revision_report(&node.name, &key)
+            .is_some_and(|report| report.ready && !report.rolled_back)
     })
 }

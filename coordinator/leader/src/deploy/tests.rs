@@ -12,7 +12,7 @@ use runyard_state::{
 };
 use runyard_types::{ByteSize, CpuMilli, Digest, DurationMs, NodeName, Resources, TimestampMs};
 
-use super::judge;
+use super::next_command;
 use crate::desired_set;
 use crate::soft_state::LeaderSoftState;
 
@@ -159,7 +159,7 @@ fn say(live: &LeaderSoftState, deployment: &Deployment, report: RevisionReport) 
 /// Returns the command that is due for a revision long after its last change.
 fn due(live: &LeaderSoftState, deployment: &Deployment, number: u32) -> Option<Command> {
     let revision = deployment.revision(number).expect("it is there");
-    judge(live, LONG_AFTER, &state(deployment), deployment, revision).0
+    next_command(live, LONG_AFTER, &state(deployment), deployment, revision).0
 }
 
 fn route(deployment: &Deployment) -> Route {
@@ -246,7 +246,7 @@ fn warm_revision_retires_after_expiry_once_all_gateways_report_successor_ready()
     assert_eq!((step.revision, step.to), (1, RevisionStep::Retire));
     let revision = deployment.revision(1).expect("it is there");
     let state = state(&deployment);
-    let early = judge(&live, KEEP_WARM_MS - 1, &state, &deployment, revision);
+    let early = next_command(&live, KEEP_WARM_MS - 1, &state, &deployment, revision);
     assert!(early.0.is_none() && early.1.is_some(), "looked at again");
     // A new session discards the previous session's reports, which may be stale.
     open(&live);

@@ -30,46 +30,53 @@ pub(super) fn project_name(file: &Value) -> Option<String> {
     lookup(file, &["project", "name"])?.as_str().map(normalized)
 }
 
-/// Returns the dependencies of the project in `folder` and of its `wanted` extras, one per line. A
+/// Returns the dependencies of the project in `folder` and of its `requested_extras`, one per line. A
 /// dependency that has an entry in `[tool.uv.sources]`, of the project or else of its workspace, is
 /// replaced by its git URL or by its path from the root of the snapshot.
 pub(super) fn requirements(
     folder: &str,
     text: &str,
-    wanted: BTreeSet<String>,
+    requested_extras: BTreeSet<String>,
     workspace: Option<&UvWorkspace>,
 ) -> String {
     let Some(file) = parse(text) else { return String::new() };
-    let at = |keys: &[&str]| lookup(&file, keys);
-    let own_name = project_name(&file);
-    let mut dependencies: Vec<&str> = strings(at(&["project", "dependencies"])).collect();
-    let (mut open, mut seen) = (Vec::from_iter(wanted), BTreeSet::new());
-    while let Some(extra) = open.pop() {
-        let lines = strings(entry(at(&["project", "optional-dependencies"]), &extra));
-        if !seen.insert(extra) {
+    let value_at = |keys: &[&str]| lookup(&file, keys);
+    let project = project_name(&file);
+
+    let mut dependencies: Vec<&str> = strings(value_at(&["project", "dependencies"])).collect();
+    let mut pending_extras = Vec::from_iter(requested_extras);
+    let mut enabled_extras = BTreeSet::new();
+    while let Some(extra) = pending_extras.pop() {
+        let lines = strings(entry(value_at(&["project", "optional-dependencies"]), &extra));
+        if !enabled_extras.insert(extra) {
             continue;
         }
         for line in lines {
-            match Some(package(line)) == own_name {
-                true => open.extend(extras(line)),
-                false => dependencies.push(line),
+            if Some(package_name(line)) == project {
+                pending_extras.extend(extras(line));
+            } else {
+                dependencies.push(line);
             }
         }
     }
-    let lists = strings(at(&["tool", "setuptools", "dynamic", "dependencies", "file"]));
-    let mut lines: Vec<String> = lists.map(|file| format!("-r {file}")).collect();
+
+    let dependency_files =
+        strings(value_at(&["tool", "setuptools", "dynamic", "dependencies", "file"]));
+    let mut lines: Vec<String> = dependency_files.map(|file| format!("-r {file}")).collect();
     let applies = |source: &&Value| {
         let extra = source.get("extra").and_then(Value::as_str);
-        source.get("group").is_none() && extra.is_none_or(|name| seen.contains(&normalized(name)))
+        source.get("group").is_none()
+            && extra.is_none_or(|name| enabled_extras.contains(&normalized(name)))
     };
     for line in dependencies {
-        let name = package(line);
-        let own = entry(at(&["tool", "uv", "sources"]), &name).map(|found| (folder, found));
-        let found = own.or_else(|| {
+        let name = package_name(line);
+        let project_sources = entry(value_at(&["tool", "uv", "sources"]), &name);
+        let base_and_sources = project_sources.map(|sources| (folder, sources)).or_else(|| {
             let workspace = workspace?;
             Some((workspace.folder.as_str(), entry(workspace.sources.as_ref(), &name)?))
         });
-        let (base, sources) = found.unzip();
+        let (base, sources) = base_and_sources.unzip();
+
         let replace = |source| source_line(source, line, base?, workspace);
         let replaced: Vec<_> =
             one_or_many(sources).iter().filter(applies).filter_map(replace).collect();
@@ -97,9 +104,10 @@ fn source_line(
         let name = ["rev", "tag", "branch"].into_iter().find_map(text).unwrap_or_default();
         return Some(format!("git+{}@{name}", url.trim_start_matches("git+")));
     }
+
     let folder = if source.get("workspace").is_some() {
-        let wanted = package(dependency);
-        workspace?.members.iter().find(|(_, name)| *name == wanted)?.0.clone()
+        let member_name = package_name(dependency);
+        workspace?.members.iter().find(|(_, name)| *name == member_name)?.0.clone()
     } else {
         joined(base, text("path")?)
     };
@@ -113,8 +121,8 @@ fn entry<'a>(table: Option<&'a Value>, name: &str) -> Option<&'a Value> {
 
 fn one_or_many(value: Option<&Value>) -> &[Value] {
     match value {
-        Some(Value::Array(all)) => all,
-        Some(one) => std::slice::from_ref(one),
+        Some(Value::Array(values)) => values,
+        Some(single) => std::slice::from_ref(single),
         None => &[],
     }
 }
@@ -124,7 +132,7 @@ pub(super) fn strings(value: Option<&Value>) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the normalized name of the package that a requirement asks for.
-fn package(requirement: &str) -> String {
+fn package_name(requirement: &str) -> String {
     let is_end = |c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c);
     normalized(requirement.trim().split(is_end).next().unwrap_or_default())
 }

@@ -25,25 +25,27 @@ impl<'a> UvWorkspaces<'a> {
     }
 
     /// Returns the nearest workspace at or above `folder`, if the project there is a member.
-    pub(super) fn of_project(
+    pub(super) fn workspace_containing(
         &mut self,
         folder: &str,
         read: &mut dyn FnMut(&str) -> Option<String>,
     ) -> Option<&UvWorkspace> {
-        let mut at = folder;
+        let mut ancestor = folder;
         loop {
-            if self.projects.contains(&at) {
-                let root = self.roots.entry(at.to_owned());
-                if root.or_insert_with(|| read_workspace(at, &self.projects, read)).is_some() {
+            if self.projects.contains(&ancestor) {
+                let root = self.roots.entry(ancestor.to_owned());
+                if root.or_insert_with(|| read_workspace(ancestor, &self.projects, read)).is_some()
+                {
                     break;
                 }
             }
-            if at.is_empty() {
+            if ancestor.is_empty() {
                 return None;
             }
-            at = folder_of(at);
+            ancestor = folder_of(ancestor);
         }
-        let workspace = self.roots.get(at)?.as_ref()?;
+
+        let workspace = self.roots.get(ancestor)?.as_ref()?;
         workspace.members.iter().any(|(member, _)| member == folder).then_some(workspace)
     }
 }
@@ -54,18 +56,21 @@ fn read_workspace(
     projects: &[&str],
     read: &mut dyn FnMut(&str) -> Option<String>,
 ) -> Option<UvWorkspace> {
-    let mut project = |folder: &str| parse(&read(&joined(folder, "pyproject.toml"))?);
-    let file = project(root)?;
+    let mut read_project = |folder: &str| parse(&read(&joined(folder, "pyproject.toml"))?);
+    let file = read_project(root)?;
     let table = lookup(&file, &["tool", "uv", "workspace"])?;
-    let (included, excluded) = (globs(table.get("members")), globs(table.get("exclude")));
+    let included = globs(table.get("members"));
+    let excluded = globs(table.get("exclude"));
+
     let mut members = vec![(root.to_owned(), project_name(&file).unwrap_or_default())];
     for &folder in projects.iter().filter(|folder| **folder != root) {
-        let Ok(below) = Path::new(folder).strip_prefix(root) else { continue };
-        if included.is_match(below) && !excluded.is_match(below) {
-            let name = project(folder).as_ref().and_then(project_name);
+        let Ok(relative_path) = Path::new(folder).strip_prefix(root) else { continue };
+        if included.is_match(relative_path) && !excluded.is_match(relative_path) {
+            let name = read_project(folder).as_ref().and_then(project_name);
             members.push((folder.to_owned(), name.unwrap_or_default()));
         }
     }
+
     let sources = lookup(&file, &["tool", "uv", "sources"]).cloned();
     Some(UvWorkspace { folder: root.to_owned(), sources, members })
 }

@@ -34,16 +34,18 @@ pub(super) fn group_by_stack<'a>(ranks: &[PlacedRank<'a>]) -> Vec<RankGroup<'a>>
     for rank in ranks.iter().filter(|rank| !rank.stack.frames.is_empty()) {
         groups.entry(&rank.stack.frames).or_default().push(*rank);
     }
+
     let mut groups: Vec<_> =
         groups.into_iter().map(|(frames, ranks)| RankGroup { frames, ranks }).collect();
-    groups.sort_by_key(|group| (group.ranks.len(), group.ranks.first().map(|it| it.stack.rank)));
+    groups
+        .sort_by_key(|group| (group.ranks.len(), group.ranks.first().map(|rank| rank.stack.rank)));
     groups
 }
 
 /// Converts the smallest groups and the largest one to their stored form.
 pub(super) fn stored_groups(groups: &[RankGroup<'_>]) -> Vec<StackGroup> {
     let Some((largest, others)) = groups.split_last() else { return Vec::new() };
-    let stored = |group: &RankGroup<'_>| {
+    let to_stored = |group: &RankGroup<'_>| {
         let mut frames: Vec<_> =
             group.frames.iter().map(|frame| shortened(frame, FRAME_BYTES_MAX)).collect();
         let middle = INNER_FRAMES_MAX..frames.len().saturating_sub(OUTER_FRAMES_MAX);
@@ -51,21 +53,21 @@ pub(super) fn stored_groups(groups: &[RankGroup<'_>]) -> Vec<StackGroup> {
             let gap = format!("… {} more frames", middle.len());
             frames.splice(middle, [gap]);
         }
-        StackGroup { ranks: named(&group.ranks), frames }
+        StackGroup { ranks: describe_ranks(&group.ranks), frames }
     };
-    others.iter().take(GROUPS_MAX - 1).chain([largest]).map(stored).collect()
+    others.iter().take(GROUPS_MAX - 1).chain([largest]).map(to_stored).collect()
 }
 
 /// Names ranks, such as `ranks 0-7, 9 on gpu-01, gpu-02`.
-pub(super) fn named(ranks: &[PlacedRank<'_>]) -> String {
+pub(super) fn describe_ranks(ranks: &[PlacedRank<'_>]) -> String {
     let numbers: BTreeSet<u32> = ranks.iter().map(|rank| rank.stack.rank).collect();
     let numbers: Vec<u32> = numbers.into_iter().collect();
-    let runs = numbers.chunk_by(|one, next| next - one == 1).map(|run| match run {
+    let ranges = numbers.chunk_by(|previous, next| next - previous == 1).map(|range| match range {
         [first, .., last] => format!("{first}-{last}"),
-        _ => listed(run),
+        _ => abbreviated_list(range),
     });
     let noun = if ranks.len() == 1 { "rank" } else { "ranks" };
-    format!("{noun} {} on {}", listed(runs), listed(nodes_of(ranks)))
+    format!("{noun} {} on {}", abbreviated_list(ranges), abbreviated_list(nodes_of(ranks)))
 }
 
 pub(super) fn nodes_of(ranks: &[PlacedRank<'_>]) -> BTreeSet<NodeName> {
@@ -73,11 +75,11 @@ pub(super) fn nodes_of(ranks: &[PlacedRank<'_>]) -> BTreeSet<NodeName> {
 }
 
 /// Joins the first few items with commas, and counts the rest.
-pub(super) fn listed(items: impl IntoIterator<Item: ToString>) -> String {
+pub(super) fn abbreviated_list(items: impl IntoIterator<Item: ToString>) -> String {
     let mut items = items.into_iter();
-    let first: Vec<String> = items.by_ref().take(LISTED_MAX).map(|it| it.to_string()).collect();
+    let shown: Vec<String> = items.by_ref().take(LISTED_MAX).map(|item| item.to_string()).collect();
     match items.count() {
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
+        0 => shown.join(", "),
+        omitted => format!("{} and {omitted} more", shown.join(", ")),
     }
 }

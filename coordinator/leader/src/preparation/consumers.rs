@@ -26,11 +26,11 @@ pub struct StageOutlooks(BTreeMap<StageName, StageOutlook>);
 
 impl StageOutlooks {
     pub fn of(state: &State, run: &Run) -> Self {
-        let mut all = Self(BTreeMap::new());
+        let mut outlooks = Self(BTreeMap::new());
         for stage in run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
-            all.0.insert(stage.name.clone(), all.predict(state, run, stage));
+            outlooks.0.insert(stage.name.clone(), outlooks.predict(state, run, stage));
         }
-        all
+        outlooks
     }
 
     /// Returns the outlook of a built-in stage, from those of the waiting stages that need it.
@@ -38,43 +38,48 @@ impl StageOutlooks {
     /// It is undecided only if all of theirs are. A stage that will be skipped still waits for the
     /// built-in stage, and an undecided one may wait for that stage in turn.
     pub(super) fn of_built_in(&self, run: &Run, name: &StageName) -> StageOutlook {
-        let waits = |stage: &&Stage| {
+        let is_waiting_consumer = |stage: &&Stage| {
             stage.needs.contains(name)
                 && run.stages.get(&stage.name).is_some_and(|progress| progress.waiting > 0)
         };
-        let consumers = run.pipeline.stages.iter().filter(waits);
+        let consumers = run.pipeline.stages.iter().filter(is_waiting_consumer);
         let outlooks = consumers.filter_map(|stage| self.0.get(&stage.name).copied());
-        let combine = |one, other| if one == other { one } else { StageOutlook::Runs };
+        let combine = |a, b| if a == b { a } else { StageOutlook::Runs };
         outlooks.reduce(combine).unwrap_or(StageOutlook::Skipped)
     }
 
     /// Predicts `stage` from the outlooks of the stages before it.
     fn predict(&self, state: &State, run: &Run, stage: &Stage) -> StageOutlook {
-        let (mut is_open, mut is_blocked, mut is_unsure) = (false, false, false);
+        let mut has_unfinished_need = false;
+        let mut has_undecided_need = false;
+        let mut is_blocked = false;
         for need in stage.needs.iter().filter(|need| !Preparation::is_stage_name(need)) {
             match run.stages.get(need) {
                 Some(progress) if progress.is_final() => is_blocked |= !progress.is_success(),
                 Some(_) => {
-                    is_open = true;
+                    has_unfinished_need = true;
                     is_blocked |= self.0.get(need) == Some(&StageOutlook::Skipped);
-                    is_unsure |= self.0.get(need) == Some(&StageOutlook::Undecided);
+                    has_undecided_need |= self.0.get(need) == Some(&StageOutlook::Undecided);
                 }
                 None => {}
             }
         }
+
         // A condition that does not parse or evaluate fails its task, which is not a skip.
         let condition = stage.condition.as_deref().and_then(|source| Expr::parse(source).ok());
         let asks_status = condition.as_ref().is_some_and(Expr::asks_status);
-        let is_held_back =
+        let is_forbidden_deploy =
             matches!(stage.kind, StageKind::Deploy(_)) && run.policy.no_promote.is_some();
-        if is_held_back || is_blocked && !asks_status {
+        if is_forbidden_deploy || is_blocked && !asks_status {
             return StageOutlook::Skipped;
         }
+
         if let Some(condition) = condition {
             let reads_results = condition.references().any(|(name, _)| name.stage().is_some());
-            if is_open && (asks_status || reads_results) {
+            if has_unfinished_need && (asks_status || reads_results) {
                 return StageOutlook::Undecided;
             }
+
             let mut tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
             let is_false = tasks.all(|task| {
                 matches!(
@@ -86,6 +91,7 @@ impl StageOutlooks {
                 return StageOutlook::Skipped;
             }
         }
-        if is_unsure { StageOutlook::Undecided } else { StageOutlook::Runs }
+
+        if has_undecided_need { StageOutlook::Undecided } else { StageOutlook::Runs }
     }
 }

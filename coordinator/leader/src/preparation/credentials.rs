@@ -22,11 +22,13 @@ pub(super) fn credentials_env(
     let source = match &preparation.input.source {
         _ if preparation.step == PreparationStep::Check || run.policy.is_fork() => None,
         Source::Remote(source) => Some(source.clone()),
-        other => {
-            let location = run.pinned.get(&other.to_string()).and_then(|pin| pin.in_place.as_ref());
+        source => {
+            let location =
+                run.pinned.get(&source.to_string()).and_then(|pin| pin.in_place.as_ref());
             location.and_then(|location| location.parse::<RemoteSource>().ok())
         }
     };
+
     let is_granted = |name: &String| {
         SecretName::new(name).is_ok_and(|name| {
             state.secrets.contains_key(&(run.project.clone(), name.clone()))

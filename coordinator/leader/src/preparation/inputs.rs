@@ -23,20 +23,22 @@ pub(crate) fn unprepared_reason(
     run: &Run,
     stage: &Stage,
 ) -> Result<Option<String>, (Cause, String)> {
-    let built_in = stage.needs.iter().filter(|need| Preparation::is_stage_name(need));
-    let mut skipped = None;
-    for (need, task) in built_in.filter_map(|need| Some((need, only_task(state, run, need)?))) {
+    let built_in_needs = stage.needs.iter().filter(|need| Preparation::is_stage_name(need));
+    let mut skipped_need = None;
+    for (need, task) in built_in_needs.filter_map(|need| Some((need, only_task(state, run, need)?)))
+    {
         let cause = shortened(&task.reason, CAUSE_BYTES_MAX);
         match task.state {
             TaskState::Failed | TaskState::Error => {
                 return Ok(Some(format!("{need} failed: {cause}")));
             }
             TaskState::Cancelled => return Ok(Some(format!("{need} was cancelled"))),
-            TaskState::Skipped => skipped = Some(need),
+            TaskState::Skipped => skipped_need = Some(need),
             TaskState::Waiting | TaskState::Queued | TaskState::Active | TaskState::Succeeded => {}
         }
     }
-    skipped.map_or(Ok(None), |need| {
+
+    skipped_need.map_or(Ok(None), |need| {
         Err((Cause::Error, format!("{need} was skipped; run it with `runyard retry {}`", run.name)))
     })
 }
@@ -51,6 +53,7 @@ pub(crate) fn prepared_source(
     if let Some(fetch) = step_task(state, run, stage, input, PreparationStep::Fetch) {
         return output_root(fetch, Preparation::FILES).map(ResolvedSource::Tree);
     }
+
     let pinned = run.pinned.get(&input.source.to_string())?;
     match &pinned.in_place {
         None => Some(ResolvedSource::Tree(pinned.root)),
@@ -74,8 +77,8 @@ pub(super) fn verified_mount(
 pub(crate) fn commit_variables(state: &State, run: &Run, stage: &Stage) -> Vec<(String, String)> {
     let is_hub =
         |input: &Input| matches!(input.source, Source::Remote(RemoteSource::HuggingFace { .. }));
-    let from_hub = stage.inputs.iter().filter(|(_, input)| is_hub(input));
-    let commits = from_hub.filter_map(|(name, input)| {
+    let hub_inputs = stage.inputs.iter().filter(|(_, input)| is_hub(input));
+    let commits = hub_inputs.filter_map(|(name, input)| {
         let pin = step_task(state, run, stage, input, PreparationStep::Pin)?;
         Some((
             commit_variable(name.as_str()),
@@ -92,6 +95,7 @@ pub(crate) fn hub_snapshot(stage: &Stage, task: &Task, name: &str) -> Option<Hub
     else {
         return None;
     };
+
     let kind = if *kind == HubRepoKind::Dataset { "datasets" } else { "models" };
     Some(HubSnapshot {
         folder: format!("{kind}--{}", repo.replace('/', "--")),

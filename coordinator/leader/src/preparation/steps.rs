@@ -59,6 +59,7 @@ pub fn preparation_readiness(
     if let Some(reason) = &run.cancelled {
         return Err((Cause::Cancelled, reason.clone()));
     }
+
     let skip = |reason: String| Ok(PreparationReadiness::Is(Resolution::Skip { reason }));
     let outlook = outlooks.of_built_in(run, &stage.name);
     if outlook == StageOutlook::Skipped {
@@ -71,10 +72,13 @@ pub fn preparation_readiness(
     if outlook == StageOutlook::Undecided && preparation.step != PreparationStep::Pin {
         return Ok(PreparationReadiness::Later);
     }
-    let inputs = inputs(state, run, stage, preparation)?;
+
+    let inputs = resolve_inputs(state, run, stage, preparation)?;
     let env = credentials_env(state, run, preparation);
     let pinned = run.pinned.get(&preparation.input.source.to_string());
-    let is_mounted = inputs.iter().any(|it| matches!(it.source, ResolvedSource::Mount { .. }));
+    let is_mounted =
+        inputs.iter().any(|input| matches!(input.source, ResolvedSource::Mount { .. }));
+
     let content = inputs.iter().find_map(|input| match input.source {
         ResolvedSource::Tree(root) => Some(root),
         _ => None,
@@ -82,8 +86,9 @@ pub fn preparation_readiness(
     let content = content.or(pinned.map(|version| version.root));
     let source = (preparation.step == PreparationStep::Pin).then_some(&preparation.input.source);
     let (include, checks) = (&preparation.input.include, &preparation.input.checks);
-    let covered = (preparation.step, source, content, include, checks, &env);
-    let key = Digest::of(&encode(&("built-in stage", KEY_VERSION, covered)));
+    let key_inputs = (preparation.step, source, content, include, checks, &env);
+    let key = Digest::of(&encode(&("built-in stage", KEY_VERSION, key_inputs)));
+
     let uses_cache = match preparation.step {
         PreparationStep::Pin | PreparationStep::Verify => {
             preparation.reuses_result || is_immutable(&preparation.input.source) && !run.no_cache
@@ -107,7 +112,7 @@ fn is_immutable(source: &Source) -> bool {
     }
 }
 
-fn inputs(
+fn resolve_inputs(
     state: &State,
     run: &Run,
     stage: &Stage,
@@ -123,6 +128,7 @@ fn inputs(
         );
         return Err((Cause::Failure, reason));
     }
+
     let manifest = match step_task(state, run, stage, input, PreparationStep::Pin) {
         Some(pin) => output_root(pin, Preparation::MANIFEST),
         None => pinned.map(|version| version.root),
@@ -131,28 +137,31 @@ fn inputs(
     let (manifest, files) = match step {
         PreparationStep::Pin => return Ok(Vec::new()),
         PreparationStep::Verify => {
-            let whole = |path: &str| ResolvedSource::Mount {
+            let mount_source = |path: &str| ResolvedSource::Mount {
                 path: path.into(),
                 digest: false,
                 found: None,
             };
-            (manifest, mount.map(whole))
+            (manifest, mount.map(mount_source))
         }
         PreparationStep::Fetch => (manifest, verified_mount(state, run, stage, input)),
         PreparationStep::Check => (None, prepared_source(state, run, stage, input)),
     };
-    let named = [(Preparation::MANIFEST, manifest), (Preparation::FILES, files)];
-    let resolved = named.into_iter().filter_map(|(name, source)| {
-        let (name, from) = (name.to_owned(), input.source.to_string());
+
+    let named_sources = [(Preparation::MANIFEST, manifest), (Preparation::FILES, files)];
+    let resolved = named_sources.into_iter().filter_map(|(name, source)| {
+        let name = name.to_owned();
+        let from = input.source.to_string();
         Some(ResolvedInput { name, from, source: source?, at: None, folder: None, arch: None })
     });
     let resolved: Vec<_> = resolved.collect();
-    match resolved.is_empty() {
-        true => {
-            Err((Cause::Error, format!("{} was not prepared; submit the run again", input.source)))
-        }
-        false => Ok(resolved),
+    if resolved.is_empty() {
+        return Err((
+            Cause::Error,
+            format!("{} was not prepared; submit the run again", input.source),
+        ));
     }
+    Ok(resolved)
 }
 
 /// Returns the task of another unfinished run that has fetched the same files as `task` would with
@@ -163,37 +172,39 @@ pub fn same_fetch<'a>(state: &'a State, task: &Task, key: Digest) -> Option<&'a 
     let runs = state.runs.values().filter(|run| run.project == task.key.project);
     // Like a fork's cache entries, its results are never used by another run.
     let mut runs = runs.filter(|run| !run.state.is_final() && !run.policy.is_fork());
+
     runs.find_map(|run| {
         let built_in = run.pipeline.stages.iter().filter(|stage| stage.preparation.is_some());
         let tasks = built_in.filter_map(|stage| only_task(state, run, &stage.name));
-        tasks.filter(|other| other.content_key == Some(key)).find(|other| match other.state {
-            TaskState::Active | TaskState::Succeeded => true,
-            // Otherwise it could stay queued when `task` would not.
-            TaskState::Queued => {
-                other.resources.constraints == task.resources.constraints
-                    && other.priority >= task.priority
-                    && check_owner_may_submit(state, run).is_ok()
+        tasks.filter(|candidate| candidate.content_key == Some(key)).find(|candidate| {
+            match candidate.state {
+                TaskState::Active | TaskState::Succeeded => true,
+                // Otherwise it could stay queued when `task` would not.
+                TaskState::Queued => {
+                    candidate.resources.constraints == task.resources.constraints
+                        && candidate.priority >= task.priority
+                        && check_owner_may_submit(state, run).is_ok()
+                }
+                _ => false,
             }
-            _ => false,
         })
     })
 }
 
 /// Makes the built-in stages of a stored run's pipeline restore the pins and contents of that run.
-/// `result` returns the result of a stage that succeeded in it.
+/// `result_of` returns the result of a stage that succeeded in it.
 pub fn keep_recorded<'a>(
     pipeline: &mut Pipeline,
-    result: impl Fn(&StageName) -> Option<&'a TaskResult>,
+    result_of: impl Fn(&StageName) -> Option<&'a TaskResult>,
 ) {
     for stage in &mut pipeline.stages {
         let Some(preparation) = &mut stage.preparation else { continue };
-        let output = preparation.output();
-        let result = result(&stage.name).filter(|_| preparation.step != PreparationStep::Check);
+        let output_name = preparation.output();
+        let result =
+            if preparation.step == PreparationStep::Check { None } else { result_of(&stage.name) };
         preparation.recorded = result.map(|result| RecordedPreparation {
-            output: output.and_then(|name| result.outputs.get(name)).map(|it| RecordedOutput {
-                root: it.root,
-                bytes: it.bytes,
-                files: it.files,
+            output: output_name.and_then(|name| result.outputs.get(name)).map(|output| {
+                RecordedOutput { root: output.root, bytes: output.bytes, files: output.files }
             }),
             values: result.values.clone(),
         });

@@ -28,25 +28,25 @@ pub(super) fn find(
     read: &dyn Fn(&str) -> Option<String>,
 ) -> NamedFiles {
     let mut search =
-        FileSearch { paths, folders: BTreeSet::from([String::new()]), open: Vec::new() };
+        FileSearch { paths, folders: BTreeSet::from([String::new()]), pending: Vec::new() };
     search.add_paths(roots.iter().map(|root| joined("", root)));
     search.scan_script("", command);
 
-    let mut found = NamedFiles::default();
-    found.note_variables(command);
-    while let Some(path) = search.open.pop() {
+    let mut named_files = NamedFiles::default();
+    named_files.collect_variables(command);
+    while let Some(path) = search.pending.pop() {
         if is_never_code(&path)
-            || !found.files.insert(path.clone())
-            || found.files.len() > READS_MAX
+            || !named_files.files.insert(path.clone())
+            || named_files.files.len() > READS_MAX
         {
             continue;
         }
         if let Some(text) = read(&path) {
-            found.note_variables(&text);
+            named_files.collect_variables(&text);
             search.scan_file(&path, text.trim_start_matches('\u{feff}'));
         }
     }
-    found
+    named_files
 }
 
 fn is_never_code(path: &str) -> bool {
@@ -55,7 +55,7 @@ fn is_never_code(path: &str) -> bool {
 }
 
 impl NamedFiles {
-    fn note_variables(&mut self, text: &str) {
+    fn collect_variables(&mut self, text: &str) {
         let names = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let variables = names.filter(|name| name.starts_with("RUNYARD_PARAM_"));
         self.variables.extend(variables.map(str::to_owned));
@@ -67,12 +67,12 @@ struct FileSearch<'a> {
     /// The folders that may be the working directory or on Python's search path.
     folders: BTreeSet<String>,
     /// The files that were found and have yet to be scanned.
-    open: Vec<String>,
+    pending: Vec<String>,
 }
 
 impl FileSearch<'_> {
     fn add_paths(&mut self, paths: impl IntoIterator<Item = String>) {
-        self.open.extend(paths.into_iter().filter(|path| self.paths.contains(path.as_str())));
+        self.pending.extend(paths.into_iter().filter(|path| self.paths.contains(path.as_str())));
     }
 
     fn add_file(&mut self, folder: &str, name: &str) {
@@ -91,11 +91,12 @@ impl FileSearch<'_> {
         for word in code_lines(text).flat_map(words) {
             let path = joined("", word);
             let script_folder = path.strip_suffix(".py").and_then(|path| path.rsplit_once('/'));
-            let named = script_folder.map_or(path.as_str(), |(folder, _)| folder);
-            let prefix = format!("{named}/");
-            let first = self.paths.range(prefix.as_str()..).next();
-            if self.folders.len() < FOLDERS_MAX && first.is_some_and(|it| it.starts_with(&prefix)) {
-                self.folders.insert(named.to_owned());
+            let named_folder = script_folder.map_or(path.as_str(), |(folder, _)| folder);
+            let prefix = format!("{named_folder}/");
+            let first_path = self.paths.range(prefix.as_str()..).next();
+            let is_folder = first_path.is_some_and(|path| path.starts_with(&prefix));
+            if self.folders.len() < FOLDERS_MAX && is_folder {
+                self.folders.insert(named_folder.to_owned());
             }
         }
 
@@ -126,7 +127,8 @@ impl FileSearch<'_> {
     }
 
     fn scan_python(&mut self, folder: &str, text: &str) {
-        let (mut statement, mut is_in_list) = (String::new(), false);
+        let mut statement = String::new();
+        let mut is_in_list = false;
         for line in code_lines(text) {
             // Only a whole string counts, so that a docstring that mentions a file does not.
             for string in line.split(['"', '\'']).skip(1).step_by(2) {
@@ -182,6 +184,7 @@ fn module_files(base: &str, module: &str) -> Vec<String> {
     let name = module.trim_start_matches('.');
     let parents = (module.len() - name.len()).saturating_sub(1);
     let mut path = joined(base, &"../".repeat(parents));
+
     let mut files = Vec::new();
     // The limit keeps the work linear in the length of the text.
     for part in name.split('.').take(16) {
@@ -192,7 +195,8 @@ fn module_files(base: &str, module: &str) -> Vec<String> {
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c: char| !c.is_alphanumeric() && !"_-./".contains(c)).filter(|w| !w.is_empty())
+    text.split(|c: char| !c.is_alphanumeric() && !"_-./".contains(c))
+        .filter(|word| !word.is_empty())
 }
 
 #[cfg(test)]

@@ -8,16 +8,18 @@ use runyard_state::{Promotion, State};
 /// the run may not promote. The caller fills in `changed_servers`, which takes access to the store.
 pub fn promotion(state: &State, run: &Run, gate: &Gate) -> Result<Option<Promotion>, String> {
     let (Some(promote), None) = (&gate.promote, &run.policy.no_promote) else { return Ok(None) };
-    let from = state
+
+    let producer = state
         .result_task(run, &promote.stage)
         .ok_or_else(|| format!("promote: stage {} has no result", promote.stage))?;
-    let output = from.result.outputs.get(promote.output.as_str()).ok_or_else(|| {
-        format!("promote: {} did not produce output `{}`", from.key, promote.output)
+    let output = producer.result.outputs.get(promote.output.as_str()).ok_or_else(|| {
+        format!("promote: {} did not produce output `{}`", producer.key, promote.output)
     })?;
+
     Ok(Some(Promotion {
         model: promote.model.clone(),
         alias: promote.alias.clone(),
-        from: from.key.clone(),
+        from: producer.key.clone(),
         root: output.root,
         changed_servers: Vec::new(),
     }))

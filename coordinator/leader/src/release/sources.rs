@@ -56,7 +56,7 @@ pub fn deploy_sources(
     let mut sources = if let Some(gate) = gate {
         gate_sources(snapshots, state, run, gate)?
     } else {
-        let of_producer = version.task.as_ref().and_then(|task| {
+        let from_producer = version.task.as_ref().and_then(|task| {
             let run = state.run(&task.project, task.run()?)?;
             SourceReader { run, ..reader }.model(&run.stage_of(task)?.name)
         });
@@ -64,7 +64,7 @@ pub fn deploy_sources(
             Some(state.known_sources(&run.project, &deploy.model.name, version.root)?.model.clone())
         };
         let model =
-            of_producer.or_else(recorded).unwrap_or_else(|| SourceSet::without_run(version));
+            from_producer.or_else(recorded).unwrap_or_else(|| SourceSet::without_run(version));
         reader.with_servers(model, &deploy.model, None)?
     };
 
@@ -86,13 +86,14 @@ pub fn changed_servers(
     }
 
     let is_changed = |rollback: &ModelRollback| {
-        let old = &state
+        let old_spec = &state
             .deployment(&run.project, &rollback.deployment)?
             .revision(rollback.revision)?
             .spec;
         let (stage, deploy) =
             run.deploy_stages().find(|(_, deploy)| deploy.name == rollback.deployment)?;
         let task = state.result_task(run, &stage.name)?;
+
         let mut variables = TaskEnv { state, run, stage, task }.variables().unwrap_or_default();
         // These differ in every run.
         variables.retain(|name, _| {
@@ -101,9 +102,11 @@ pub fn changed_servers(
                 .get(name)
                 .is_some_and(|text| !text.contains("git.") && !text.contains("trigger."))
         });
-        let files = |root| Some(StageFiles::read(snapshots, run, root, stage)?.fingerprint());
+
+        let code_fingerprint =
+            |root| Some(StageFiles::read(snapshots, run, root, stage)?.fingerprint());
         // A tag is pinned only when the deploy stage starts. Until then, assume that it has not moved.
-        let old_digest = old.image.as_ref().and_then(|image| image.digest());
+        let old_digest = old_spec.image.as_ref().and_then(|image| image.digest());
         let image =
             task.image().or(stage.image.as_ref()).map(|image| match (image.digest(), old_digest) {
                 (None, Some(digest)) => image.at(digest),
@@ -111,14 +114,16 @@ pub fn changed_servers(
             });
 
         Some(
-            (image, deploy.port, deploy.replicas) != (old.image.clone(), old.port, old.replicas)
-                || (&deploy.run, &stage.resources) != (&old.command, &old.resources)
-                || variables.iter().any(|(name, value)| old.env.get(name) != Some(value))
-                || files(run.code_root)? != files(old.code_root)?,
+            (image, deploy.port, deploy.replicas)
+                != (old_spec.image.clone(), old_spec.port, old_spec.replicas)
+                || (&deploy.run, &stage.resources) != (&old_spec.command, &old_spec.resources)
+                || variables.iter().any(|(name, value)| old_spec.env.get(name) != Some(value))
+                || code_fingerprint(run.code_root)? != code_fingerprint(old_spec.code_root)?,
         )
     };
-    let open = state.open_rollbacks(&run.project, root);
-    open.filter(|rollback| is_changed(rollback) == Some(true))
+    let rollbacks = state.open_rollbacks(&run.project, root);
+    rollbacks
+        .filter(|rollback| is_changed(rollback) == Some(true))
         .map(ModelRollback::revision_ref)
         .collect()
 }
@@ -151,11 +156,9 @@ impl SourceReader<'_> {
         let names = &run.pipeline.lenders(&producer) | &producer;
 
         let mut sources = SourceSet::default();
-        for stage in run
-            .pipeline
-            .stages
-            .iter()
-            .filter(|it| names.contains(&it.name) && it.preparation.is_none())
+        let stages = run.pipeline.stages.iter();
+        for stage in
+            stages.filter(|stage| names.contains(&stage.name) && stage.preparation.is_none())
         {
             self.add_common(&mut sources, stage);
             StageFiles::read(snapshots, run, run.code_root, stage)?.add_to(&mut sources);
@@ -238,7 +241,8 @@ fn add_inputs(sources: &mut SourceSet, run: &Run, stage: &Stage, task: &Task) {
             }
         };
 
-        let resolved = task.inputs.iter().find(|it| it.name == name.as_str()).map(|it| &it.source);
+        let resolved =
+            task.inputs.iter().find(|input| input.name == name.as_str()).map(|input| &input.source);
         let pinned =
             run.pin_for(&stage.name, &input.source).map(|pin| ResolvedSource::Tree(pin.root));
         let content = match pinned.as_ref().or(resolved) {
@@ -282,8 +286,9 @@ impl StageFiles {
         let Some(root) = root else { return Some(Self::default()) };
         let listing = snapshots.listing(&run.project, root)?;
 
-        let mut roots =
-            Vec::from_iter(stage_spec::python_environment(stage).map(|it| it.requirements_path));
+        let mut roots = Vec::from_iter(
+            stage_spec::python_environment(stage).map(|python| python.requirements_path),
+        );
         if let StageKind::Deploy(deploy) = &stage.kind {
             roots.extend(deploy.ready.warm_up.clone());
         }
@@ -295,18 +300,19 @@ impl StageFiles {
         let texts = stage.command().into_iter().chain(values);
         let paths = listing.iter().map(|file| file.path.as_str()).collect();
         let command = Vec::from_iter(texts).join("\n");
-        let found =
+        let references =
             named_files::find(&command, &roots, &paths, &snapshots.reader(&run.project, root));
 
         let digests = |listing: &[_], patterns: &[String]| {
             let stage = Stage { code: patterns.to_vec(), python: None, ..stage.clone() };
             content_key::code_files_in_listing(listing, &stage, Pipeline::LATEST_VERSION)
         };
-        let named =
-            Vec::from_iter(listing.iter().filter(|file| found.files.contains(&file.path)).cloned());
+        let named = Vec::from_iter(
+            listing.iter().filter(|file| references.files.contains(&file.path)).cloned(),
+        );
         let matched =
             if stage.code.is_empty() { BTreeMap::new() } else { digests(&listing, &stage.code) };
-        Some(Self { named: digests(&named, &[]), matched, variables: found.variables })
+        Some(Self { named: digests(&named, &[]), matched, variables: references.variables })
     }
 
     fn fingerprint(&self) -> Fingerprint {

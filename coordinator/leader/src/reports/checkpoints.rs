@@ -26,11 +26,13 @@ pub(super) fn told(
     if attempt.outcome.is_some() {
         return true;
     }
-    if is_lost(attempt, report) {
-        let (attempt, why) = (key.attempt.clone(), &report.lost_checkpoint);
-        commands.push(match has_begin(ctx, state, &attempt) {
+
+    if is_resume_checkpoint_lost(attempt, report) {
+        let attempt = key.attempt.clone();
+        let problem = &report.lost_checkpoint;
+        commands.push(match has_resume_checkpoint(ctx, state, &attempt) {
             Ok(false) => {
-                let reason = size_limits::reason(why);
+                let reason = size_limits::reason(problem);
                 Command::LoseCheckpoint(LoseCheckpoint { attempt, reason })
             }
             // The checkpoint is intact in the store, so the node misread it. That is an ordinary
@@ -38,7 +40,7 @@ pub(super) fn told(
             Ok(true) => Command::StopAttempt(StopAttempt {
                 attempt,
                 cause: Cause::Error,
-                reason: size_limits::reason(&format!("{why}; the checkpoint is intact in the blob store")),
+                reason: size_limits::reason(&format!("{problem}; the checkpoint is intact in the blob store")),
                 give_back: false,
             }),
             Err(error) if error.is_pending() => return false,
@@ -49,17 +51,29 @@ pub(super) fn told(
             }
         });
     }
+
     if !pairs_parts(state, &key.attempt, attempt) {
-        return record(ctx, state, key, attempt, &report.checkpoints, commands);
+        return record_new_checkpoints(ctx, state, key, attempt, &report.checkpoints, commands);
     }
+
     let worker = |rank| WorkerKey { attempt: key.attempt.clone(), rank };
-    let reports = (0..attempt.workers.len() as u32).map(|rank| match rank == key.rank {
-        true => report.clone(),
-        false => ctx.live().worker(&worker(rank)).unwrap_or_default(),
+    let reports = (0..attempt.workers.len() as u32).map(|rank| {
+        if rank == key.rank {
+            report.clone()
+        } else {
+            ctx.live().worker(&worker(rank)).unwrap_or_default()
+        }
     });
     let parts = gang_parts::newest_checkpoint(&reports.collect::<Vec<_>>()).unwrap_or_default();
     parts.iter().zip(0..).all(|(part, rank)| {
-        record(ctx, state, &worker(rank), attempt, std::slice::from_ref(part), commands)
+        record_new_checkpoints(
+            ctx,
+            state,
+            &worker(rank),
+            attempt,
+            std::slice::from_ref(part),
+            commands,
+        )
     })
 }
 
@@ -73,7 +87,7 @@ fn pairs_parts(state: &State, key: &AttemptKey, attempt: &Attempt) -> bool {
 
 /// Appends a command for each of a worker's `checkpoints` that is new and complete in the store.
 /// Returns `false` after a transient store error.
-fn record(
+fn record_new_checkpoints(
     ctx: &impl LeaderContext,
     state: &State,
     key: &WorkerKey,
@@ -81,7 +95,7 @@ fn record(
     checkpoints: &[SavedCheckpoint],
     commands: &mut Vec<Command>,
 ) -> bool {
-    for saved in checkpoints.iter().filter(|saved| is_news(state, key, attempt, saved)) {
+    for saved in checkpoints.iter().filter(|saved| is_unrecorded(state, key, attempt, saved)) {
         let Ok(root) = Digest::parse(&saved.root) else { continue };
         let command = Command::SaveCheckpoint(SaveCheckpoint {
             worker: key.clone(),
@@ -94,6 +108,7 @@ fn record(
         if commands.contains(&command) {
             continue;
         }
+
         match ctx.has_tree(&key.attempt.task.project, root) {
             Ok(true) => commands.push(command),
             // The agent reported a checkpoint that it did not fully upload.
@@ -102,10 +117,10 @@ fn record(
             }
             Err(error) if error.is_pending() => return false,
             Err(error) => {
-                let passes = error.is_transient();
+                let is_transient = error.is_transient();
                 let error = &error as &dyn std::error::Error;
                 tracing::warn!(worker = %key, step = saved.step, error, "failed to look up checkpoint");
-                if passes {
+                if is_transient {
                     return false;
                 }
             }
@@ -114,8 +129,8 @@ fn record(
     true
 }
 
-/// Calls `told` for the other workers of a gang whose attempt ends with worker `key`, because their
-/// last checkpoints may not be committed yet.
+/// Ingests the checkpoints of the other workers of a gang whose attempt ends with worker `key`,
+/// because their last ones may not be committed yet.
 pub(super) fn ingest_gang_checkpoints(
     ctx: &impl LeaderContext,
     state: &State,
@@ -124,9 +139,9 @@ pub(super) fn ingest_gang_checkpoints(
     commands: &mut Vec<Command>,
 ) -> bool {
     (0..attempt.workers.len() as u32).filter(|rank| *rank != key.rank).all(|rank| {
-        let other = WorkerKey { attempt: key.attempt.clone(), rank };
-        let report = ctx.live().worker(&other);
-        report.is_none_or(|report| told(ctx, state, &other, attempt, &report, commands))
+        let peer_key = WorkerKey { attempt: key.attempt.clone(), rank };
+        let report = ctx.live().worker(&peer_key);
+        report.is_none_or(|report| told(ctx, state, &peer_key, attempt, &report, commands))
     })
 }
 
@@ -137,32 +152,36 @@ pub(crate) fn has_new_checkpoint_info(
     attempt: &Attempt,
     report: &WorkerReport,
 ) -> bool {
-    let is_new = |saved: &SavedCheckpoint| is_news(state, key, attempt, saved);
-    let has_new = || match pairs_parts(state, &key.attempt, attempt) {
-        // Paired checkpoints are named and timed by the first worker.
-        true => {
-            let last = attempt.progress.as_ref().and_then(|progress| progress.last.as_ref());
-            let newest_ms = report.checkpoints.last().map(|saved| saved.saved_ms);
-            key.rank == 0 && newest_ms > last.map(|last| last.saved_at.0)
-        }
-        false => report.checkpoints.iter().any(is_new),
-    };
-    attempt.outcome.is_none() && (is_lost(attempt, report) || has_new())
+    if attempt.outcome.is_some() {
+        return false;
+    }
+    if is_resume_checkpoint_lost(attempt, report) {
+        return true;
+    }
+    if !pairs_parts(state, &key.attempt, attempt) {
+        return report.checkpoints.iter().any(|saved| is_unrecorded(state, key, attempt, saved));
+    }
+
+    // Paired checkpoints are named and timed by the first worker.
+    let last = attempt.progress.as_ref().and_then(|progress| progress.last.as_ref());
+    let newest_ms = report.checkpoints.last().map(|saved| saved.saved_ms);
+    key.rank == 0 && newest_ms > last.map(|last| last.saved_at.0)
 }
 
 /// Returns whether the store has the whole checkpoint that an attempt resumes from. A blob that the
 /// store found corrupt when an agent requested it counts as missing. Fails only on transient store
 /// errors.
-fn has_begin(
+fn has_resume_checkpoint(
     ctx: &impl LeaderContext,
     state: &State,
     key: &AttemptKey,
 ) -> Result<bool, StoreError> {
-    let begin = state
+    let checkpoint = state
         .attempt(key)
         .and_then(|(task, attempt)| task.checkpoint(attempt.progress.as_ref()?.from.as_ref()?));
-    let Some(begin) = begin else { return Ok(false) };
-    for part in begin.parts.values() {
+    let Some(checkpoint) = checkpoint else { return Ok(false) };
+
+    for part in checkpoint.parts.values() {
         match ctx.has_tree(&key.task.project, part.root) {
             Ok(true) => {}
             Err(error) if error.is_transient() => return Err(error),
@@ -172,9 +191,9 @@ fn has_begin(
     Ok(true)
 }
 
-fn is_lost(attempt: &Attempt, report: &WorkerReport) -> bool {
-    let begins = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
-    !report.lost_checkpoint.is_empty() && begins && attempt.stop.is_none()
+fn is_resume_checkpoint_lost(attempt: &Attempt, report: &WorkerReport) -> bool {
+    let resumes = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
+    !report.lost_checkpoint.is_empty() && resumes && attempt.stop.is_none()
 }
 
 /// Returns whether `saved` is a new checkpoint, or a new part of one.
@@ -183,24 +202,35 @@ fn is_lost(attempt: &Attempt, report: &WorkerReport) -> bool {
 /// checkpoint arrive in any order and count once each. A name that would escape the checkpoint
 /// directory is rejected, because an agent made it up, and the next attempt's agent would clear
 /// that path.
-fn is_news(state: &State, key: &WorkerKey, attempt: &Attempt, saved: &SavedCheckpoint) -> bool {
+fn is_unrecorded(
+    state: &State,
+    key: &WorkerKey,
+    attempt: &Attempt,
+    saved: &SavedCheckpoint,
+) -> bool {
     if check_name(&saved.step).is_err() {
         return false;
     }
     let Some(progress) = &attempt.progress else { return true };
-    let mut same = progress.saved.iter().filter(|one| one.step == saved.step);
+
+    let mut same_step = progress.saved.iter().filter(|checkpoint| checkpoint.step == saved.step);
     if state.checkpoint_parts(&key.attempt.task, attempt) > 1 {
-        if let Some(begun) = same.next() {
-            return !begun.parts.contains_key(&key.rank);
+        if let Some(recorded) = same_step.next() {
+            return !recorded.parts.contains_key(&key.rank);
         }
         if progress.is_crowded(TimestampMs(saved.saved_ms)) {
             return false;
         }
-    } else if same.any(|one| has_part(one, key.rank, saved)) {
+    } else if same_step.any(|checkpoint| has_part(checkpoint, key.rank, saved)) {
         return false;
     }
-    let oldest = progress.saved.iter().find(|one| one.whole).map_or(0, |one| one.saved_at.0);
-    saved.saved_ms >= oldest
+
+    let oldest_ms = progress
+        .saved
+        .iter()
+        .find(|checkpoint| checkpoint.whole)
+        .map_or(0, |checkpoint| checkpoint.saved_at.0);
+    saved.saved_ms >= oldest_ms
 }
 
 fn has_part(checkpoint: &Checkpoint, rank: u32, saved: &SavedCheckpoint) -> bool {
@@ -220,47 +250,55 @@ pub fn complaint(
     if let Some(status) = statuses.find(|status| !status.warning.is_empty()) {
         return Some(size_limits::reason(&status.warning));
     }
+
     if state.checkpoint_parts(&key.task, attempt) < 2 {
         return None;
     }
     if pairs_parts(state, key, attempt) {
         return gang_parts::unpaired_warning(reports).map(|warning| size_limits::reason(&warning));
     }
+
     let progress = attempt.progress.as_ref()?;
-    let is_other = |rank: u32, saved: &SavedCheckpoint| {
-        let known = progress.saved.iter().find(|one| one.step == saved.step);
-        known.is_some_and(|one| one.parts.contains_key(&rank) && !has_part(one, rank, saved))
+    let differs_from_recorded = |rank: u32, saved: &SavedCheckpoint| {
+        let recorded = progress.saved.iter().find(|checkpoint| checkpoint.step == saved.step);
+        recorded.is_some_and(|checkpoint| {
+            checkpoint.parts.contains_key(&rank) && !has_part(checkpoint, rank, saved)
+        })
     };
-    let again = reports
-        .iter()
-        .zip(0..)
-        .find_map(|(report, rank)| report.checkpoints.iter().find(|saved| is_other(rank, saved)));
-    if let Some(again) = again {
+    let resaved = reports.iter().zip(0..).find_map(|(report, rank)| {
+        report.checkpoints.iter().find(|saved| differs_from_recorded(rank, saved))
+    });
+    if let Some(resaved) = resaved {
         return Some(format!(
             "checkpoint `{}` was saved more than once, and only the first is kept: each checkpoint of a \
              gang needs a unique name, unless only the first worker saves (`from: first`)",
-            again.step
+            resaved.step
         ));
     }
-    incomplete_checkpoints_warning(attempt, reports).filter(|_| progress.last.is_none())
+
+    if progress.last.is_some() {
+        return None;
+    }
+    incomplete_checkpoints_warning(attempt, reports)
 }
 
 /// Returns a warning if there are several checkpoints but none that all workers saved. With only
 /// one checkpoint, the other workers may be about to save their parts.
 fn incomplete_checkpoints_warning(attempt: &Attempt, reports: &[WorkerReport]) -> Option<String> {
-    let mut told = BTreeSet::new();
+    let mut reported_parts = BTreeSet::new();
     for (rank, report) in reports.iter().enumerate() {
-        told.extend(report.checkpoints.iter().map(|saved| (saved.step.as_str(), rank)));
+        reported_parts.extend(report.checkpoints.iter().map(|saved| (saved.step.as_str(), rank)));
     }
-    let mut parts: BTreeMap<&str, usize> = BTreeMap::new();
-    for (step, _) in told {
-        *parts.entry(step).or_default() += 1;
+    let mut part_counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for (step, _) in reported_parts {
+        *part_counts.entry(step).or_default() += 1;
     }
-    let (step, most) = parts.iter().max_by_key(|(_, count)| **count)?;
+
+    let (step, part_count) = part_counts.iter().max_by_key(|(_, count)| **count)?;
     let ranks = attempt.workers.len();
-    (parts.len() > 1 && *most < ranks).then(|| {
+    (part_counts.len() > 1 && *part_count < ranks).then(|| {
         size_limits::reason(&format!(
-            "no checkpoint can be resumed from: `{step}` was saved by only {most} of {ranks} workers. All \
+            "no checkpoint can be resumed from: `{step}` was saved by only {part_count} of {ranks} workers. All \
              workers must save their parts under the same name, unless only the first worker saves (`from: \
              first`)"
         ))
@@ -308,9 +346,9 @@ mod tests {
     fn f43_checkpoint_part_is_new_regardless_of_rank_order_unless_already_pruned() {
         let (mut env, attempt) = gang();
         let worker = |rank| WorkerKey { attempt: attempt.clone(), rank };
-        let is_news = |env: &StateFixture, rank, saved: &SavedCheckpoint| {
+        let is_unrecorded = |env: &StateFixture, rank, saved: &SavedCheckpoint| {
             let (_, attempt) = env.state.attempt(&attempt).expect("it was placed");
-            is_news(&env.state, &worker(rank), attempt, saved)
+            is_unrecorded(&env.state, &worker(rank), attempt, saved)
         };
         for (rank, one) in [
             (0, saved(0, "a", 100)),
@@ -318,11 +356,11 @@ mod tests {
             (0, saved(0, "b", 200)),
             (1, saved(1, "b", 190)),
         ] {
-            assert!(is_news(&env, rank, &one), "{one:?} of worker {rank}");
+            assert!(is_unrecorded(&env, rank, &one), "{one:?} of worker {rank}");
             save(&mut env, worker(rank), &one);
-            assert!(!is_news(&env, rank, &one), "{one:?} of worker {rank} is known");
+            assert!(!is_unrecorded(&env, rank, &one), "{one:?} of worker {rank} is known");
         }
-        assert!(!is_news(&env, 0, &saved(0, "a", 100)), "one is kept");
+        assert!(!is_unrecorded(&env, 0, &saved(0, "a", 100)), "one is kept");
     }
 
     #[test]
@@ -339,7 +377,7 @@ mod tests {
         let root = Digest::of(b"another").to_string();
         let again = SavedCheckpoint { root, ..saved(1, "last.pt", 200) };
         let worker = WorkerKey { attempt: attempt.clone(), rank: 1 };
-        assert!(!is_news(&env.state, &worker, known, &again), "it would be refused for ever");
+        assert!(!is_unrecorded(&env.state, &worker, known, &again), "it would be refused for ever");
         reports[1].checkpoints.push(again);
         let said = complaint(&env.state, &attempt, known, &reports).expect("a word to its user");
         assert!(said.contains("`last.pt`") && said.contains("from: first"), "{said}");

@@ -15,8 +15,9 @@ use tonic::Status;
 use super::{devices, size_limits};
 
 pub fn worker_key(project: &str, key: &str) -> Result<WorkerKey, Status> {
-    let project = ProjectName::new(project).map_err(|e| Status::invalid_argument(e.to_string()))?;
-    WorkerKey::parse(&project, key).map_err(|e| Status::invalid_argument(e.to_string()))
+    let project =
+        ProjectName::new(project).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    WorkerKey::parse(&project, key).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// Converts a worker's resource request to its message.
@@ -40,7 +41,7 @@ pub fn resources(resources: &Resources) -> v1::Resources {
     }
 }
 
-/// Converts an agent's hello into a `NodeHello` command. `seen_at` is the connection's source
+/// Converts an agent's hello into a `NodeHello` command. `source_address` is the connection's source
 /// address, if known.
 ///
 /// # Errors
@@ -49,18 +50,20 @@ pub fn hello(
     state: &State,
     node: NodeName,
     hello: &wire::Hello,
-    seen_at: Option<IpAddr>,
+    source_address: Option<IpAddr>,
 ) -> Result<NodeHello, Status> {
     let inventory = hello.inventory.clone().unwrap_or_default();
-    let reach = match state.records_node_connectivity() {
-        true => reach(state, &node, &inventory, seen_at),
-        false => NodeReachability::default(),
+    let reachability = if state.records_node_connectivity() {
+        reachability(state, &node, &inventory, source_address)
+    } else {
+        NodeReachability::default()
     };
     let workers = hello
         .workers
         .iter()
         .filter_map(|report| worker_key(&report.project, &report.key).ok())
         .collect();
+
     Ok(NodeHello {
         name: node,
         boot_id: hello.boot_id.clone(),
@@ -74,24 +77,27 @@ pub fn hello(
         isolation: inventory.isolation,
         address: inventory.address,
         gateway: inventory.gateway,
-        gateway_url: match state.records_gateway_urls() && is_http_url(&inventory.gateway_url) {
-            true => size_limits::reason(&inventory.gateway_url),
-            false => String::new(),
+        gateway_url: if state.records_gateway_urls() && is_http_url(&inventory.gateway_url) {
+            size_limits::reason(&inventory.gateway_url)
+        } else {
+            String::new()
         },
-        reach,
+        reach: reachability,
         platform: inventory.platform,
         mounts: inventory.mounts,
-        containers: match state.supports_container_stages() {
-            true => size_limits::reason(&inventory.containers),
-            false => String::new(),
+        containers: if state.supports_container_stages() {
+            size_limits::reason(&inventory.containers)
+        } else {
+            String::new()
         },
         until: (inventory.until_ms > 0 && state.supports_node_end_times())
             .then_some(TimestampMs(inventory.until_ms)),
         // Drop malformed taints, which no toleration could match. The agent has already validated
         // them.
-        taints: match state.supports_taints() {
-            true => inventory.taints.iter().filter_map(|taint| taint.parse().ok()).collect(),
-            false => Default::default(),
+        taints: if state.supports_taints() {
+            inventory.taints.iter().filter_map(|taint| taint.parse().ok()).collect()
+        } else {
+            Default::default()
         },
         chains: hello.chains,
         trouble: hello.health.as_ref().and_then(trouble),
@@ -106,30 +112,34 @@ fn is_http_url(text: &str) -> bool {
 }
 
 /// Determines how other nodes can reach this node, in addition to its advertised address.
-fn reach(
+fn reachability(
     state: &State,
     node: &NodeName,
     inventory: &wire::Inventory,
-    seen_at: Option<IpAddr>,
+    source_address: Option<IpAddr>,
 ) -> NodeReachability {
-    let own: Vec<(&str, IpAddr)> = inventory
+    let interfaces: Vec<(&str, IpAddr)> = inventory
         .interfaces
         .iter()
-        .filter_map(|one| Some((one.name.as_str(), one.address.parse().ok()?)))
+        .filter_map(|interface| Some((interface.name.as_str(), interface.address.parse().ok()?)))
         .collect();
-    let has = |address: IpAddr| own.iter().any(|(_, known)| *known == address);
-    let bound = state.nodes.get(node).map_or(&[][..], |known| known.binding.networks.as_slice());
+    let is_local = |address: IpAddr| interfaces.iter().any(|(_, local)| *local == address);
+
+    let bound_networks =
+        state.nodes.get(node).map_or(&[][..], |node| node.binding.networks.as_slice());
     let mut networks = BTreeMap::new();
-    for (name, address) in &own {
-        if inventory.networks.iter().chain(bound).any(|network| network == name) {
+    for (name, address) in &interfaces {
+        if inventory.networks.iter().chain(bound_networks).any(|network| network == name) {
             networks.entry((*name).to_owned()).or_insert_with(|| address.to_string());
         }
     }
+
     // If the user configured an address that is not one of the node's own, the node is reached
     // there.
-    let told_own = inventory.address.parse().is_ok_and(has);
-    let behind = seen_at.filter(|address| told_own && !has(*address));
-    NodeReachability { networks, behind: behind.map(|address| address.to_string()) }
+    let advertises_local_address = inventory.address.parse().is_ok_and(is_local);
+    let nat_address =
+        source_address.filter(|address| advertises_local_address && !is_local(*address));
+    NodeReachability { networks, behind: nat_address.map(|address| address.to_string()) }
 }
 
 /// Returns the reason why no new work should run on the node, or `None` if it is healthy.
@@ -167,8 +177,8 @@ pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Sta
         .outputs
         .iter()
         .map(|output| {
-            let root =
-                Digest::parse(&output.root).map_err(|e| Status::invalid_argument(e.to_string()))?;
+            let root = Digest::parse(&output.root)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
             let root = OutputRoot {
                 root,
                 kind: output.kind.clone(),
@@ -178,6 +188,7 @@ pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Sta
             Ok((output.name.clone(), root))
         })
         .collect::<Result<_, Status>>()?;
+
     // No stopping rule has more rungs, as each is at least twice the one before.
     const RUNGS_MAX: usize = 64;
     Ok(TaskResult {

@@ -15,13 +15,14 @@ const PARTS_MAX: usize = 64;
 
 /// Converts the devices in a hello or a report to the state's representation.
 pub fn named(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
-    let one = |device: &Device| {
-        let is_well = device.health.is_empty() || device.health == "ok";
-        let mut unhealthy = (!is_well).then(|| size_limits::reason(&device.health));
+    let convert = |device: &Device| {
+        let is_healthy = device.health.is_empty() || device.health == "ok";
+        let mut unhealthy = (!is_healthy).then(|| size_limits::reason(&device.health));
         let mut busy = (!device.busy.is_empty()).then(|| size_limits::reason(&device.busy));
         if !state.records_device_updates() {
             unhealthy = unhealthy.or(busy.take().map(|user| format!("busy ({user})")));
         }
+
         NodeDevice {
             index: device.index,
             uuid: device.uuid.clone(),
@@ -40,11 +41,12 @@ pub fn named(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
             },
         }
     };
+
     // Skip a device whose instances (such as MIG slices) are offered instead of it.
-    let counts = |device: &&Device| {
+    let is_offered = |device: &&Device| {
         device.uuid.is_empty() || devices.iter().all(|other| other.slice_of != device.uuid)
     };
-    devices.iter().filter(counts).map(one).collect()
+    devices.iter().filter(is_offered).map(convert).collect()
 }
 
 /// Parses a device's driver, CUDA and compute capability versions. A value that does not parse is
@@ -62,27 +64,28 @@ pub(super) fn used(state: &State, reports: &[WorkerReport]) -> Vec<DeviceUse> {
     if !state.records_device_updates() {
         return Vec::new();
     }
+
     let uses = (0..).zip(reports).flat_map(|(rank, report)| {
-        report.used.iter().take(DEVICES_MAX).map(move |one| (rank, one))
+        report.used.iter().take(DEVICES_MAX).map(move |usage| (rank, usage))
     });
-    let part = |ratio: f64, of: f64| (ratio.clamp(0.0, 1.0) * of).round();
-    let noted = uses.map(|(rank, one)| DeviceUse {
+    let scaled = |ratio: f64, scale: f64| (ratio.clamp(0.0, 1.0) * scale).round();
+    let records = uses.map(|(rank, usage)| DeviceUse {
         rank,
-        uuid: size_limits::reason(&one.device),
-        time: DurationMs(one.time_ms),
-        unread: DurationMs(one.unread_ms),
-        busy_permille: one.utilization_ratio.map(|ratio| part(ratio, 1_000.0) as u16),
-        parts_percent: one
+        uuid: size_limits::reason(&usage.device),
+        time: DurationMs(usage.time_ms),
+        unread: DurationMs(usage.unread_ms),
+        busy_permille: usage.utilization_ratio.map(|ratio| scaled(ratio, 1_000.0) as u16),
+        parts_percent: usage
             .utilization_parts
             .iter()
             .take(PARTS_MAX)
-            .map(|ratio| ratio.is_finite().then(|| part(*ratio, 100.0) as u8))
+            .map(|ratio| ratio.is_finite().then(|| scaled(*ratio, 100.0) as u8))
             .collect(),
-        memory_peak: one.memory_peak_bytes.map(ByteSize),
-        energy_joules: one.energy_joules.map(|joules| joules.max(0.0) as u64),
-        slowed: one.slowed_ms.map(DurationMs),
+        memory_peak: usage.memory_peak_bytes.map(ByteSize),
+        energy_joules: usage.energy_joules.map(|joules| joules.max(0.0) as u64),
+        slowed: usage.slowed_ms.map(DurationMs),
     });
-    noted.collect()
+    records.collect()
 }
 
 #[cfg(test)]

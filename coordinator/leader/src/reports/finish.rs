@@ -9,16 +9,16 @@ use runyard_state::{FinishAttempt, State, StopAttempt};
 use runyard_types::{AttemptKey, Cause, Outcome, WorkerKey};
 
 use super::first_failure::{FailureKind, first_failure, rank_error};
-use super::outputs::{CollectOutputsError, WorkerOutputs, gather};
+use super::outputs::{CollectOutputsError, WorkerOutputs, collect_outputs};
 use super::{checkpoints, convert, devices, size_limits};
 use crate::context::LeaderContext;
 
 /// The action to take when a worker ends.
 pub(super) enum FinishAction {
-    Now(Box<FinishAttempt>),
+    Finish(Box<FinishAttempt>),
     StopOthers(StopAttempt),
     /// A transient store error prevents checking the outputs, so retry later.
-    Later,
+    RetryLater,
 }
 
 /// Decides what happens after worker `key` has ended. The attempt finishes once every worker has a
@@ -36,7 +36,8 @@ pub(super) fn finish(
                 .filter(|report| report.phase >= Phase::Finished as i32 && report.result.is_some())
         })
         .collect();
-    let (failed, kind) = first_failure(reports.iter().flatten()).unzip();
+    let (failed, failure_kind) = first_failure(reports.iter().flatten()).unzip();
+
     if reports.iter().any(Option::is_none) {
         let failed = failed?;
         let reason = failed.result.as_ref().map(|result| result.reason.clone()).unwrap_or_default();
@@ -49,78 +50,89 @@ pub(super) fn finish(
             })
         });
     }
+
     let failed_key = failed.map(|report| report.key.clone());
-    let all: Vec<WorkerReport> = reports.into_iter().flatten().collect();
-    let decisive = all
+    let final_reports: Vec<WorkerReport> = reports.into_iter().flatten().collect();
+    // The report that decides the outcome: that of the first failure, or else of rank 0.
+    let decisive = final_reports
         .iter()
         .find(|report| Some(&report.key) == failed_key.as_ref())
-        .or_else(|| all.first())?;
+        .or_else(|| final_reports.first())?;
     let mut outcome = match convert::outcome(decisive.result.as_ref()?) {
         // The worker was stopped because the others had ended, but its device fault was the cause.
         Outcome::Ended { cause: Cause::Cancelled, .. } if !decisive.struck.is_empty() => {
             Outcome::Ended { cause: Cause::Error, reason: decisive.struck.clone() }
         }
-        _ if kind == Some(FailureKind::StoppedAfterError) => Outcome::Ended {
+        _ if failure_kind == Some(FailureKind::StoppedAfterError) => Outcome::Ended {
             cause: Cause::Failure,
             reason: "a rank raised an error, and the others lost their connections to it".into(),
         },
-        told => told,
+        reported => reported,
     };
-    let (mut result, left) = merge(&all).unwrap_or_else(|reason| {
+
+    let (mut result, outputs_by_rank) = merge_results(&final_reports).unwrap_or_else(|reason| {
         outcome = Outcome::Ended { cause: Cause::Failure, reason };
         Default::default()
     });
     if outcome == Outcome::Succeeded {
-        match gather(ctx, state, &key.attempt.task, left) {
+        match collect_outputs(ctx, state, &key.attempt.task, outputs_by_rank) {
             Ok(outputs) => result.outputs = outputs,
-            Err(CollectOutputsError::Ends(end)) => outcome = end,
+            Err(CollectOutputsError::EndsAttempt(end)) => outcome = end,
             // The attempt was cancelled, so its outputs are not needed and its devices should be
             // released.
-            Err(CollectOutputsError::Later(error))
+            Err(CollectOutputsError::Transient(error))
                 if is_cancelled(attempt) && !matches!(*error, StoreError::Pending) =>
             {
                 outcome = Outcome::Ended { cause: Cause::Cancelled, reason: String::new() };
             }
-            Err(CollectOutputsError::Later(error)) if error.is_pending() => {
-                return Some(FinishAction::Later);
+            Err(CollectOutputsError::Transient(error)) if error.is_pending() => {
+                return Some(FinishAction::RetryLater);
             }
-            Err(CollectOutputsError::Later(error)) => {
+            Err(CollectOutputsError::Transient(error)) => {
                 tracing::error!(
                     attempt = %key.attempt, error = &error as &dyn std::error::Error,
                     "failed to look up attempt outputs; will retry"
                 );
-                return Some(FinishAction::Later);
+                return Some(FinishAction::RetryLater);
             }
         }
     }
-    if let Some(complaint) = checkpoints::complaint(state, &key.attempt, attempt, &all) {
+
+    if let Some(warning) = checkpoints::complaint(state, &key.attempt, attempt, &final_reports) {
         result.warning = match result.warning.as_str() {
-            "" => complaint,
-            other => format!("{other}; {complaint}"),
+            "" => warning,
+            existing => format!("{existing}; {warning}"),
         };
     }
+
     // If a stop was requested, that is the reason for the end, regardless of the exit status.
     if let (Some(stop), Outcome::Ended { cause, reason }) = (&attempt.stop, &mut outcome)
-        && (all.len() == 1 || *cause == Cause::Cancelled || attempt.stopping_hang().is_some())
+        && (final_reports.len() == 1
+            || *cause == Cause::Cancelled
+            || attempt.stopping_hang().is_some())
     {
         *cause = stop.cause;
         reason.clone_from(&stop.reason);
     } else if state.records_diagnoses() {
         result.rank_error = rank_error(decisive);
     }
+
     size_limits::bound(&mut outcome, &mut result);
-    Some(FinishAction::Now(Box::new(FinishAttempt {
+    Some(FinishAction::Finish(Box::new(FinishAttempt {
         attempt: key.attempt.clone(),
         outcome,
         exit: decisive.exit.as_ref().map(|exit| convert::exit(exit, decisive.log_end)),
-        decisive: all.iter().position(|report| report.key == decisive.key).map(|rank| rank as u32),
+        decisive: final_reports
+            .iter()
+            .position(|report| report.key == decisive.key)
+            .map(|rank| rank as u32),
         result,
-        log_ends: all
+        log_ends: final_reports
             .iter()
             .zip(&attempt.workers)
-            .map(|(one, worker)| log_end(one, worker))
+            .map(|(report, worker)| log_end(report, worker))
             .collect(),
-        used: devices::used(state, &all),
+        used: devices::used(state, &final_reports),
     })))
 }
 
@@ -130,34 +142,36 @@ pub(super) fn finish(
 /// explicitly. A worker that never started has no log, and its agent may have reported that long
 /// before the rest of the gang ended.
 fn log_end(report: &WorkerReport, worker: &Worker) -> u64 {
-    let has_begun = worker.phase >= WorkerPhase::Running || report.started_ms > 0;
-    if has_begun && report.exit.is_none() { u64::MAX } else { report.log_end }
+    let has_started = worker.phase >= WorkerPhase::Running || report.started_ms > 0;
+    if has_started && report.exit.is_none() { u64::MAX } else { report.log_end }
 }
 
 /// Merges the results of all workers. Also returns each worker's contribution to the outputs.
-fn merge(reports: &[WorkerReport]) -> Result<(TaskResult, WorkerOutputs), String> {
-    let (mut all, mut left) = (TaskResult::default(), WorkerOutputs::new());
+fn merge_results(reports: &[WorkerReport]) -> Result<(TaskResult, WorkerOutputs), String> {
+    let mut merged = TaskResult::default();
+    let mut outputs_by_rank = WorkerOutputs::new();
     for (rank, report) in reports.iter().enumerate() {
         let part = convert::task_result(report).map_err(|status| status.message().to_owned())?;
         for (name, output) in part.outputs {
-            left.entry(name).or_default().push((rank, output));
+            outputs_by_rank.entry(name).or_default().push((rank, output));
         }
+
         for (name, value) in part.metrics {
-            all.metrics.entry(name).or_insert(value);
+            merged.metrics.entry(name).or_insert(value);
         }
         for (name, value) in part.values {
-            all.values.entry(name).or_insert(value);
+            merged.values.entry(name).or_insert(value);
         }
-        if all.summary.is_empty() {
-            all.summary = part.summary;
+        if merged.summary.is_empty() {
+            merged.summary = part.summary;
         }
-        if all.warning.is_empty() {
-            all.warning = part.warning;
+        if merged.warning.is_empty() {
+            merged.warning = part.warning;
         }
-        all.mounts_unsure.extend(part.mounts_unsure);
-        all.rungs = all.rungs.take().or(part.rungs);
+        merged.mounts_unsure.extend(part.mounts_unsure);
+        merged.rungs = merged.rungs.take().or(part.rungs);
     }
-    Ok((all, left))
+    Ok((merged, outputs_by_rank))
 }
 
 /// Returns whether the attempt was cancelled, so that its results are no longer wanted.
@@ -167,18 +181,19 @@ pub(super) fn is_cancelled(attempt: &Attempt) -> bool {
 
 /// Returns whether, on every node, the attempt's mounts matched the fingerprints in its cache key.
 /// Older agents do not report this.
-pub(super) fn mounts_held(ctx: &impl LeaderContext, state: &State, key: &AttemptKey) -> bool {
+pub(super) fn mounts_matched(ctx: &impl LeaderContext, state: &State, key: &AttemptKey) -> bool {
     let Some((task, attempt)) = state.attempt(key) else { return false };
     let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });
     if !task.inputs.iter().any(is_mount) {
         return true;
     }
-    let held = (0..attempt.workers.len() as u32).all(|rank| {
+
+    let all_matched = (0..attempt.workers.len() as u32).all(|rank| {
         let worker = WorkerKey { attempt: key.clone(), rank };
         ctx.live().worker(&worker).is_some_and(|report| report.mounts_held)
     });
-    if !held && task.content_key.is_some() {
+    if !all_matched && task.content_key.is_some() {
         tracing::info!(attempt = %key, "result not cached: mounts did not match their fingerprints");
     }
-    held
+    all_matched
 }

@@ -27,15 +27,17 @@ pub(super) enum FailureKind {
 pub(super) fn first_failure<'a>(
     reports: impl Iterator<Item = &'a WorkerReport> + Clone,
 ) -> Option<(&'a WorkerReport, FailureKind)> {
-    let failed = reports.filter(|it| it.result.as_ref().is_some_and(|result| !result.succeeded));
-    let victims = failed.clone().filter(|it| kind(it, None) == FailureKind::LostPeer);
-    let stop_ms = victims.map(|it| ended_ms(it).saturating_add(BEFORE_STOP_MS)).min();
-    failed.map(|report| (report, kind(report, stop_ms))).min_by_key(|(report, kind)| {
+    let failed =
+        reports.filter(|report| report.result.as_ref().is_some_and(|result| !result.succeeded));
+    let victims =
+        failed.clone().filter(|report| failure_kind(report, None) == FailureKind::LostPeer);
+    let stop_ms = victims.map(|report| ended_ms(report).saturating_add(BEFORE_STOP_MS)).min();
+    failed.map(|report| (report, failure_kind(report, stop_ms))).min_by_key(|(report, kind)| {
         (*kind, report.logged_error.as_ref().map_or_else(|| ended_ms(report), |error| error.at_ms))
     })
 }
 
-fn kind(report: &WorkerReport, stop_ms: Option<u64>) -> FailureKind {
+fn failure_kind(report: &WorkerReport, stop_ms: Option<u64>) -> FailureKind {
     let cause = report.result.as_ref().map_or("", |result| &result.cause);
     match (cause, &report.logged_error) {
         _ if !report.struck.is_empty() => FailureKind::DeviceFault,

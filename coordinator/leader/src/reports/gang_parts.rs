@@ -12,44 +12,54 @@ const UNPAIRED_WARNING_MS: u64 = 60_000;
 /// Returns the parts, by rank, of the newest checkpoint that all workers have saved. All parts have
 /// the name and time of the first worker's.
 pub(super) fn newest_checkpoint(reports: &[WorkerReport]) -> Option<Vec<SavedCheckpoint>> {
-    let first = reports.first()?;
-    first.checkpoints.iter().rev().find_map(|lead| {
+    let first_worker = reports.first()?;
+    first_worker.checkpoints.iter().rev().find_map(|first_part| {
         let renamed = |part: &SavedCheckpoint| SavedCheckpoint {
             root: part.root.clone(),
             bytes: part.bytes,
-            ..lead.clone()
+            ..first_part.clone()
         };
-        let others = reports[1..].iter().map(|other| part(first, lead, other).map(renamed));
-        [Some(lead.clone())].into_iter().chain(others).collect()
+        let other_parts = reports[1..]
+            .iter()
+            .map(|worker| matching_part(first_worker, first_part, worker).map(renamed));
+        [Some(first_part.clone())].into_iter().chain(other_parts).collect()
     })
 }
 
-/// Returns the snapshot of worker `other` that belongs to the snapshot `lead` of the first worker.
-fn part<'a>(
-    first: &WorkerReport,
-    lead: &'a SavedCheckpoint,
-    other: &'a WorkerReport,
+/// Returns the snapshot of worker `worker` that belongs to the snapshot `first_part` of the first worker.
+fn matching_part<'a>(
+    first_worker: &WorkerReport,
+    first_part: &'a SavedCheckpoint,
+    worker: &'a WorkerReport,
 ) -> Option<&'a SavedCheckpoint> {
-    if let Some(same) = other.checkpoints.iter().rfind(|part| part.step == lead.step) {
-        return Some(same);
+    if let Some(same_step) = worker.checkpoints.iter().rfind(|part| part.step == first_part.step) {
+        return Some(same_step);
     }
-    let status = other.checkpoint_status.as_ref()?;
-    if status.unwritten_until_ms >= first.checkpoints.first()?.saved_ms.saturating_add(UNWRITTEN_MS)
+
+    let status = worker.checkpoint_status.as_ref()?;
+    if status.unwritten_until_ms
+        >= first_worker.checkpoints.first()?.saved_ms.saturating_add(UNWRITTEN_MS)
     {
-        return Some(lead);
+        return Some(first_part);
     }
+
     // Saves that reuse a name are paired by time, if they cannot belong to neighbouring saves.
-    let interval_ms = status.interval_ms.min(first.checkpoint_status.as_ref()?.interval_ms);
-    other.checkpoints.iter().rfind(|part| part.saved_ms.abs_diff(lead.saved_ms) < interval_ms / 3)
+    let interval_ms = status.interval_ms.min(first_worker.checkpoint_status.as_ref()?.interval_ms);
+    worker
+        .checkpoints
+        .iter()
+        .rfind(|part| part.saved_ms.abs_diff(first_part.saved_ms) < interval_ms / 3)
 }
 
 /// Returns a warning if the first worker keeps saving checkpoints that another worker does not.
 pub(super) fn unpaired_warning(reports: &[WorkerReport]) -> Option<String> {
-    let first = reports.first()?;
-    reports.iter().enumerate().skip(1).find_map(|(rank, other)| {
-        let unpaired = first.checkpoints.iter().rev();
-        let oldest = unpaired.take_while(|lead| part(first, lead, other).is_none()).last()?;
-        let behind_ms = first.checkpoints.last()?.saved_ms.saturating_sub(oldest.saved_ms);
+    let first_worker = reports.first()?;
+    reports.iter().enumerate().skip(1).find_map(|(rank, worker)| {
+        let newest_first = first_worker.checkpoints.iter().rev();
+        let oldest = newest_first
+            .take_while(|first_part| matching_part(first_worker, first_part, worker).is_none())
+            .last()?;
+        let behind_ms = first_worker.checkpoints.last()?.saved_ms.saturating_sub(oldest.saved_ms);
         (behind_ms >= UNPAIRED_WARNING_MS).then(|| {
             format!(
                 "checkpoints since `{}` cannot be resumed from: worker {rank} has saved no part of \

@@ -17,14 +17,15 @@ pub(crate) fn follows(
     report: &WorkerReport,
 ) -> Option<Command> {
     let worker = attempt.workers.get(key.rank as usize)?;
-    let runs = worker.phase == WorkerPhase::Running && report.phase == Phase::Running as i32;
-    let is_news = worker.idle.is_some() == report.idle.is_empty();
-    let is_wanted = attempt.outcome.is_none() && attempt.stop.is_none();
-    if !(state.records_device_updates() && runs && is_news && is_wanted) {
+    let is_running = worker.phase == WorkerPhase::Running && report.phase == Phase::Running as i32;
+    let has_changed = worker.idle.is_some() == report.idle.is_empty();
+    let is_active = attempt.outcome.is_none() && attempt.stop.is_none();
+    if !(state.records_device_updates() && is_running && has_changed && is_active) {
         return None;
     }
+
     let reason = size_limits::reason(&report.idle);
-    let rule = rule(state, &key.attempt.task).unwrap_or_default();
+    let rule = idle_rule(state, &key.attempt.task).unwrap_or_default();
     if rule.then == WhenIdle::Stop && !reason.is_empty() {
         return Some(Command::StopAttempt(StopAttempt {
             attempt: key.attempt.clone(),
@@ -35,11 +36,12 @@ pub(crate) fn follows(
             give_back: false,
         }));
     }
+
     let items = vec![(key.clone(), WorkerStep::Idle { reason })];
     Some(Command::ReportWorkers(ReportWorkers { node: worker.node.clone(), items }))
 }
 
-fn rule(state: &State, key: &TaskKey) -> Option<Idle> {
+fn idle_rule(state: &State, key: &TaskKey) -> Option<Idle> {
     let run = state.run(&key.project, key.run()?)?;
     run.pipeline.stage(state.tasks.get(key)?.stage.as_ref()?.as_str())?.idle
 }

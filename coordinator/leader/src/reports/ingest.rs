@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use runyard_proto::agent::{Phase, RevisionReport, WorkerReport};
 use runyard_replication::StateView;
-use runyard_state::entity::{Attempt, WorkerPhase};
+use runyard_state::entity::{Attempt, Worker, WorkerPhase};
 use runyard_state::{
     CHAIN_MAX, Command, ReportWorkers, SealChannel, SealSegment, State, StopAttempt, WorkerStep,
 };
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, WorkerKey};
 
-use super::finish::{FinishAction, finish, is_cancelled, mounts_held};
+use super::finish::{FinishAction, finish, is_cancelled, mounts_matched};
 use super::pending_reads::PendingReads;
 use super::{checkpoints, convert, idle, size_limits};
 use crate::context::LeaderContext;
@@ -19,13 +19,13 @@ use crate::soft_state::LeaderSoftState;
 
 /// Records a node's gateway reports on revisions.
 pub fn record_revision_reports(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     node: &NodeName,
     reports: Vec<RevisionReport>,
 ) {
     for report in reports {
         if let Some(key) = session::revision_key(&report) {
-            live.set_revision_report(node, key, report);
+            soft_state.set_revision_report(node, key, report);
         }
     }
 }
@@ -35,7 +35,7 @@ pub fn record_revision_reports(
 pub struct IngestedReports {
     /// Commands that must be proposed together.
     pub commands: Vec<Command>,
-    /// Attempts that these commands finish. Their [`releases`] are due afterwards.
+    /// Attempts that these commands finish. Their gang workers must be released afterwards.
     pub finished: Vec<AttemptKey>,
     /// The finished attempts whose results may be cached for later runs.
     pub reusable: Vec<AttemptKey>,
@@ -48,15 +48,16 @@ pub fn ingest_reports(
     node: &NodeName,
     reports: Vec<WorkerReport>,
 ) -> IngestedReports {
-    let IngestedReports { mut commands, mut finished, mut reusable } = IngestedReports::default();
+    let mut ingested = IngestedReports::default();
     // Attempts that these reports release.
-    let mut gone = BTreeSet::new();
-    for (key, report) in in_turn(&view.state, node, reports) {
+    let mut released = BTreeSet::new();
+    for (key, report) in predecessors_first(&view.state, node, reports) {
         if report.phase == Phase::Released as i32 {
             ctx.live().drop_orphan(node, &key);
         }
         let Some((attempt, worker)) = view.state.worker(&key) else {
-            let (project, run) = (&key.attempt.task.project, key.attempt.task.run());
+            let project = &key.attempt.task.project;
+            let run = key.attempt.task.run();
             // The node had already released every worker of an archived run, and is about to report
             // that again.
             let was_released = run.is_some_and(|run| view.state.is_archived(project, run));
@@ -74,113 +75,149 @@ pub fn ingest_reports(
             }
             continue;
         }
+
         ctx.live().grant(node, &key.attempt.task.project);
         ctx.live().record_large_inputs(node, &report.large_inputs);
         ctx.live().set_worker_report(key.clone(), report.clone());
+
         // A prefetched worker has run, so its predecessors are gone. Their final reports arrive in
         // this batch or soon after, and the liveness monitor then ingests this report again.
-        if attempt.after.is_some() && has_run(&report) && !has_room(&view.state, attempt, &gone) {
+        if attempt.after.is_some()
+            && has_run(&report)
+            && !are_predecessors_released(&view.state, attempt, &released)
+        {
             continue;
         }
+
         let mut steps = Vec::new();
         if let Some(step) = step(&report, worker.phase) {
             steps.push((key.clone(), step));
         }
         // After a device fault the worker cannot continue, whatever phase it reports.
-        let struck = !report.struck.is_empty() && report.phase < Phase::Finished as i32;
-        if struck && attempt.outcome.is_none() && attempt.stop.is_none() {
-            commands.push(Command::StopAttempt(StopAttempt {
+        let has_device_fault = !report.struck.is_empty() && report.phase < Phase::Finished as i32;
+        if has_device_fault && attempt.outcome.is_none() && attempt.stop.is_none() {
+            ingested.commands.push(Command::StopAttempt(StopAttempt {
                 attempt: key.attempt.clone(),
                 cause: Cause::Error,
                 reason: size_limits::reason(&report.struck),
                 give_back: false,
             }));
         }
-        commands.extend(idle::follows(&view.state, &key, attempt, &report));
-        let pending = PendingReads::of(ctx);
-        let all_told =
-            checkpoints::told(&pending, &view.state, &key, attempt, &report, &mut commands);
-        if report.phase >= Phase::Finished as i32 && attempt.outcome.is_none() {
-            // A short task started and ended between two reports.
-            let began = report.exit.is_some() && worker.phase < WorkerPhase::Running;
-            if began && (attempt.go || attempt.after.is_some()) {
-                let items = vec![(key.clone(), WorkerStep::Running { port: 0 })];
-                commands.push(Command::ReportWorkers(ReportWorkers { node: node.clone(), items }));
-            }
-            match finish(ctx, &view.state, &key, attempt) {
-                Some(FinishAction::Now(finish)) => {
-                    let state = &view.state;
-                    let others = checkpoints::ingest_gang_checkpoints(
-                        &pending,
-                        state,
-                        &key,
-                        attempt,
-                        &mut commands,
-                    );
-                    // A finished attempt accepts no more checkpoints. If another attempt may resume
-                    // from them, wait until all are recorded; the liveness monitor ingests this
-                    // report again. Otherwise wait only for those that the store is about to confirm.
-                    let is_last = finish.outcome == Outcome::Succeeded || is_cancelled(attempt);
-                    if !(all_told && others || is_last && !pending.any()) {
-                        continue;
-                    }
-                    let succeeded = finish.outcome == Outcome::Succeeded;
-                    if succeeded && mounts_held(ctx, &view.state, &key.attempt) {
-                        reusable.push(finish.attempt.clone());
-                    }
-                    finished.push(finish.attempt.clone());
-                    // The result must precede the release, in the same log entry.
-                    commands.push(Command::FinishAttempt(finish));
-                }
-                Some(FinishAction::StopOthers(stop)) => commands.push(Command::StopAttempt(stop)),
-                // Do not release the worker either. The liveness monitor ingests this report again.
-                Some(FinishAction::Later) => continue,
-                None => {}
-            }
+        ingested.commands.extend(idle::follows(&view.state, &key, attempt, &report));
+
+        if !ingest_results(ctx, &view.state, &key, attempt, worker, &report, &mut ingested) {
+            // Do not release the worker either. The liveness monitor ingests this report again.
+            continue;
         }
+
         if report.phase == Phase::Released as i32 && worker.phase != WorkerPhase::Released {
             // A released gang worker's result is kept in memory until the other workers have
             // theirs.
-            let waits = attempt.outcome.is_none()
+            let awaits_gang = attempt.outcome.is_none()
                 && attempt.workers.len() > 1
-                && !finished.contains(&key.attempt);
-            if !waits {
-                gone.insert(key.attempt.clone());
-                steps.extend(release_all(ctx.live(), node, &key, attempt));
+                && !ingested.finished.contains(&key.attempt);
+            if !awaits_gang {
+                released.insert(key.attempt.clone());
+                steps.extend(release_steps(ctx.live(), node, &key, attempt));
             }
         }
-        // An abandoned attempt ended without a known log end. If the whole log is sealed, it is now
-        // complete.
-        let silent =
-            report.exit.is_some() && !worker.log.complete && report.log_end == worker.log.to;
-        // Reopen a log that was closed as if its worker had never started, when in fact the worker
-        // was abandoned before its reports arrived.
-        let belied = report.exit.is_some()
-            && worker.phase != WorkerPhase::Released
-            && (worker.log.complete && report.log_end > worker.log.to);
-        let given_up = report.phase == Phase::Released as i32 && attempt.outcome.is_some();
-        if given_up && (silent || belied) {
-            commands.push(Command::Seal(SealSegment {
-                node: node.clone(),
-                worker: key.clone(),
-                channel: SealChannel::Log,
-                from: worker.log.to,
-                to: worker.log.to,
-                manifest: None,
-                complete: silent,
-            }));
-        }
+
+        ingested.commands.extend(correct_abandoned_log(&key, attempt, worker, &report));
         if !steps.is_empty() {
-            commands
-                .push(Command::ReportWorkers(ReportWorkers { node: node.clone(), items: steps }));
+            let command = ReportWorkers { node: node.clone(), items: steps };
+            ingested.commands.push(Command::ReportWorkers(command));
         }
     }
-    IngestedReports { commands, finished, reusable }
+    ingested
+}
+
+/// Ingests a report's checkpoints and, if the worker has ended, its result. Returns `false` if the
+/// attempt cannot finish until the blob store responds.
+fn ingest_results(
+    ctx: &impl LeaderContext,
+    state: &State,
+    key: &WorkerKey,
+    attempt: &Attempt,
+    worker: &Worker,
+    report: &WorkerReport,
+    ingested: &mut IngestedReports,
+) -> bool {
+    let IngestedReports { commands, finished, reusable } = ingested;
+    let reads = PendingReads::new(ctx);
+    let is_worker_recorded = checkpoints::told(&reads, state, key, attempt, report, commands);
+    if report.phase < Phase::Finished as i32 || attempt.outcome.is_some() {
+        return true;
+    }
+
+    // A short task started and ended between two reports.
+    let is_start_unrecorded = report.exit.is_some() && worker.phase < WorkerPhase::Running;
+    if is_start_unrecorded && (attempt.go || attempt.after.is_some()) {
+        let items = vec![(key.clone(), WorkerStep::Running { port: 0 })];
+        commands.push(Command::ReportWorkers(ReportWorkers { node: worker.node.clone(), items }));
+    }
+
+    match finish(ctx, state, key, attempt) {
+        Some(FinishAction::Finish(finish)) => {
+            let is_gang_recorded =
+                checkpoints::ingest_gang_checkpoints(&reads, state, key, attempt, commands);
+            // A finished attempt accepts no more checkpoints. If another attempt may resume from
+            // them, wait until all are recorded. Otherwise wait only for those that the store is
+            // about to confirm.
+            let has_succeeded = finish.outcome == Outcome::Succeeded;
+            let is_last_attempt = has_succeeded || is_cancelled(attempt);
+            if !(is_worker_recorded && is_gang_recorded || is_last_attempt && !reads.has_pending())
+            {
+                return false;
+            }
+
+            if has_succeeded && mounts_matched(ctx, state, &key.attempt) {
+                reusable.push(finish.attempt.clone());
+            }
+            finished.push(finish.attempt.clone());
+            // The result must precede the release, in the same log entry.
+            commands.push(Command::FinishAttempt(finish));
+        }
+        Some(FinishAction::StopOthers(stop)) => commands.push(Command::StopAttempt(stop)),
+        Some(FinishAction::RetryLater) => return false,
+        None => {}
+    }
+    true
+}
+
+/// Returns the command that closes or reopens the log of a worker whose attempt was abandoned, and
+/// so ended without a known log end.
+fn correct_abandoned_log(
+    key: &WorkerKey,
+    attempt: &Attempt,
+    worker: &Worker,
+    report: &WorkerReport,
+) -> Option<Command> {
+    let is_abandoned = report.phase == Phase::Released as i32 && attempt.outcome.is_some();
+    if !is_abandoned || report.exit.is_none() {
+        return None;
+    }
+
+    let is_fully_sealed = !worker.log.complete && report.log_end == worker.log.to;
+    // The log was closed as if its worker had never started, before the worker's reports arrived.
+    let was_closed_early = worker.phase != WorkerPhase::Released
+        && worker.log.complete
+        && report.log_end > worker.log.to;
+    (is_fully_sealed || was_closed_early).then(|| {
+        Command::Seal(SealSegment {
+            node: worker.node.clone(),
+            worker: key.clone(),
+            channel: SealChannel::Log,
+            from: worker.log.to,
+            to: worker.log.to,
+            manifest: None,
+            complete: is_fully_sealed,
+        })
+    })
 }
 
 /// Pairs the reports with their worker keys and sorts predecessors before the prefetched workers
 /// that wait for them, which may already be running.
-fn in_turn(
+fn predecessors_first(
     state: &State,
     node: &NodeName,
     reports: Vec<WorkerReport>,
@@ -196,26 +233,31 @@ fn in_turn(
             }
         }
     });
+
     let mut keyed: Vec<_> = keyed.collect();
     keyed.sort_by_cached_key(|(key, _)| {
-        let before = |key: &AttemptKey| state.attempt(key)?.1.after.clone();
-        std::iter::successors(before(&key.attempt), before).take(CHAIN_MAX + 1).count()
+        let predecessor = |key: &AttemptKey| state.attempt(key)?.1.after.clone();
+        std::iter::successors(predecessor(&key.attempt), predecessor).take(CHAIN_MAX + 1).count()
     });
     keyed
 }
 
 fn has_run(report: &WorkerReport) -> bool {
-    let runs = [Phase::Running as i32, Phase::Publishing as i32].contains(&report.phase);
-    runs || report.exit.is_some()
+    let is_running = [Phase::Running as i32, Phase::Publishing as i32].contains(&report.phase);
+    is_running || report.exit.is_some()
 }
 
 /// Returns whether all predecessors of a prefetched attempt, which held or waited for its
-/// allocation, are in `gone`.
-fn has_room(state: &State, attempt: &Attempt, gone: &BTreeSet<AttemptKey>) -> bool {
-    let before = |key: &AttemptKey| state.attempt(key)?.1.after.clone();
-    std::iter::successors(attempt.after.clone(), before)
+/// allocation, are in `released`.
+fn are_predecessors_released(
+    state: &State,
+    attempt: &Attempt,
+    released: &BTreeSet<AttemptKey>,
+) -> bool {
+    let predecessor = |key: &AttemptKey| state.attempt(key)?.1.after.clone();
+    std::iter::successors(attempt.after.clone(), predecessor)
         .take(CHAIN_MAX + 1)
-        .all(|before| gone.contains(&before))
+        .all(|key| released.contains(&key))
 }
 
 /// Returns the worker step that a report implies, unless the state has already reached it.
@@ -224,6 +266,7 @@ pub(crate) fn step(report: &WorkerReport, phase: WorkerPhase) -> Option<WorkerSt
     if !report.wedged.is_empty() && phase != WorkerPhase::Released {
         return Some(WorkerStep::Wedged { reason: size_limits::reason(&report.wedged) });
     }
+
     match Phase::try_from(report.phase) {
         Ok(Phase::Prepared) if phase < WorkerPhase::Prepared => Some(WorkerStep::Prepared { port }),
         Ok(Phase::Running | Phase::Publishing) if phase < WorkerPhase::Running => {
@@ -233,8 +276,8 @@ pub(crate) fn step(report: &WorkerReport, phase: WorkerPhase) -> Option<WorkerSt
     }
 }
 
-fn release_all(
-    live: &LeaderSoftState,
+fn release_steps(
+    soft_state: &LeaderSoftState,
     node: &NodeName,
     key: &WorkerKey,
     attempt: &Attempt,
@@ -244,10 +287,11 @@ fn release_all(
         .iter()
         .enumerate()
         .filter(|(rank, worker)| {
-            let own = WorkerKey { attempt: key.attempt.clone(), rank: *rank as u32 };
-            let gone =
-                live.worker(&own).is_some_and(|report| report.phase == Phase::Released as i32);
-            worker.node == *node && worker.phase != WorkerPhase::Released && gone
+            let worker_key = WorkerKey { attempt: key.attempt.clone(), rank: *rank as u32 };
+            let is_released = soft_state
+                .worker(&worker_key)
+                .is_some_and(|report| report.phase == Phase::Released as i32);
+            worker.node == *node && worker.phase != WorkerPhase::Released && is_released
         })
         .map(|(rank, _)| {
             (WorkerKey { attempt: key.attempt.clone(), rank: rank as u32 }, WorkerStep::Released)
@@ -257,22 +301,23 @@ fn release_all(
 
 /// Returns commands that release the gang workers whose nodes reported them as released before the
 /// attempt could finish.
-pub fn releases(live: &LeaderSoftState, state: &State, key: &AttemptKey) -> Vec<Command> {
+pub fn releases(soft_state: &LeaderSoftState, state: &State, key: &AttemptKey) -> Vec<Command> {
     let attempt = state.attempt(key).map(|(_, attempt)| attempt);
     let Some(attempt) = attempt.filter(|attempt| attempt.workers.len() > 1) else {
         return Vec::new();
     };
+
     attempt
         .workers
         .iter()
         .enumerate()
         .filter_map(|(rank, worker)| {
-            let own = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-            let gone = live.worker(&own)?.phase == Phase::Released as i32;
-            (gone && worker.phase != WorkerPhase::Released).then(|| {
+            let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
+            let is_released = soft_state.worker(&worker_key)?.phase == Phase::Released as i32;
+            (is_released && worker.phase != WorkerPhase::Released).then(|| {
                 Command::ReportWorkers(ReportWorkers {
                     node: worker.node.clone(),
-                    items: vec![(own, WorkerStep::Released)],
+                    items: vec![(worker_key, WorkerStep::Released)],
                 })
             })
         })

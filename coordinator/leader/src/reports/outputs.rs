@@ -18,39 +18,40 @@ pub(super) type WorkerOutputs = BTreeMap<String, Vec<(usize, OutputRoot)>>;
 /// The reason why outputs were not accepted.
 pub(super) enum CollectOutputsError {
     /// The attempt ends with this outcome.
-    Ends(Outcome),
+    EndsAttempt(Outcome),
     /// A transient store error prevents checking that the outputs are complete.
-    Later(Arc<StoreError>),
+    Transient(Arc<StoreError>),
 }
 
 /// Merges the workers' parts into one tree per output.
-pub(super) fn gather(
+pub(super) fn collect_outputs(
     ctx: &impl LeaderContext,
     state: &State,
     task: &TaskKey,
-    left: WorkerOutputs,
+    outputs_by_rank: WorkerOutputs,
 ) -> Result<BTreeMap<String, OutputRoot>, CollectOutputsError> {
     let project = &task.project;
     let mut outputs = BTreeMap::new();
-    for (name, mut parts) in left {
+    for (name, mut parts) in outputs_by_rank {
         parts.retain(|(rank, _)| *rank == 0 || is_collected_from_all_workers(state, task, &name));
         for (_, part) in &parts {
-            check(ctx, project, &name, part.root)?;
+            check_uploaded(ctx, project, &name, part.root)?;
         }
-        let sum = |of: fn(&OutputRoot) -> u64| {
-            parts.iter().fold(0_u64, |sum, (_, part)| sum.saturating_add(of(part)))
+
+        let sum = |field: fn(&OutputRoot) -> u64| {
+            parts.iter().fold(0_u64, |sum, (_, part)| sum.saturating_add(field(part)))
         };
-        let whole = match parts.as_slice() {
+        let output = match parts.as_slice() {
             [] => continue,
-            [(_, only)] => only.clone(),
+            [(_, only_part)] => only_part.clone(),
             [(_, first), ..] => OutputRoot {
-                root: merge(ctx, project, &name, &parts)?,
+                root: merge_parts(ctx, project, &name, &parts)?,
                 kind: first.kind.clone(),
                 bytes: sum(|part| part.bytes),
                 files: sum(|part| part.files),
             },
         };
-        outputs.insert(name, whole);
+        outputs.insert(name, output);
     }
     Ok(outputs)
 }
@@ -72,7 +73,7 @@ fn is_collected_from_all_workers(state: &State, task: &TaskKey, output: &str) ->
 }
 
 /// Rejects an output that the agent reported but did not fully upload to the store.
-fn check(
+fn check_uploaded(
     ctx: &impl LeaderContext,
     project: &ProjectName,
     name: &str,
@@ -84,13 +85,13 @@ fn check(
             let root = root.short();
             let reason =
                 format!("output {name} ({root}) is incomplete in the blob store; publish it again");
-            Err(ends(Cause::Error, reason))
+            Err(end_attempt(Cause::Error, reason))
         }
-        Err(error) => Err(refused(name, &root.short(), Arc::new(error))),
+        Err(error) => Err(store_failure(name, &root.short(), Arc::new(error))),
     }
 }
 
-fn merge(
+fn merge_parts(
     ctx: &impl LeaderContext,
     project: &ProjectName,
     name: &str,
@@ -99,26 +100,26 @@ fn merge(
     let roots: Vec<Digest> = parts.iter().map(|(_, part)| part.root).collect();
     ctx.merge_trees(project, &roots).map_err(|error| match &*error {
         StoreError::Tree(TreeError::Clash { path, first, second }) => {
-            let rank = |at: usize| parts.get(at).map_or(at, |(rank, _)| *rank);
+            let rank = |index: usize| parts.get(index).map_or(index, |(rank, _)| *rank);
             let reason = format!(
                 "output {name}: workers {} and {} both wrote `{path}`; write it from only one worker, or \
                  use a different name on each, for example with $NODE_RANK",
                 rank(*first),
                 rank(*second)
             );
-            ends(Cause::Failure, reason)
+            end_attempt(Cause::Failure, reason)
         }
-        _ => refused(name, "merged from all workers", error),
+        _ => store_failure(name, "merged from all workers", error),
     })
 }
 
-fn refused(name: &str, which: &str, error: Arc<StoreError>) -> CollectOutputsError {
-    match error.is_transient() {
-        true => CollectOutputsError::Later(error),
-        false => ends(Cause::Error, format!("output {name} ({which}) was rejected: {error}")),
+fn store_failure(name: &str, tree_label: &str, error: Arc<StoreError>) -> CollectOutputsError {
+    if error.is_transient() {
+        return CollectOutputsError::Transient(error);
     }
+    end_attempt(Cause::Error, format!("output {name} ({tree_label}) was rejected: {error}"))
 }
 
-fn ends(cause: Cause, reason: String) -> CollectOutputsError {
-    CollectOutputsError::Ends(Outcome::Ended { cause, reason })
+fn end_attempt(cause: Cause, reason: String) -> CollectOutputsError {
+    CollectOutputsError::EndsAttempt(Outcome::Ended { cause, reason })
 }

@@ -1,4 +1,4 @@
-//! Tells a read that the store is about to answer from an outage.
+//! Distinguishes a read that the store is about to complete from an outage.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use crate::soft_state::LeaderSoftState;
 /// A context that remembers whether a lookup failed with [`StoreError::Pending`].
 pub(super) struct PendingReads<'a, C> {
     ctx: &'a C,
-    any: Cell<bool>,
+    has_pending: Cell<bool>,
 }
 
 impl<'a, C> PendingReads<'a, C> {
-    pub(super) fn of(ctx: &'a C) -> Self {
-        Self { ctx, any: Cell::new(false) }
+    pub(super) fn new(ctx: &'a C) -> Self {
+        Self { ctx, has_pending: Cell::new(false) }
     }
 
-    pub(super) fn any(&self) -> bool {
-        self.any.get()
+    pub(super) fn has_pending(&self) -> bool {
+        self.has_pending.get()
     }
 }
 
@@ -31,9 +31,9 @@ impl<C: LeaderContext> LeaderContext for PendingReads<'_, C> {
     }
 
     fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError> {
-        let answer = self.ctx.has_tree(project, root);
-        self.any.set(self.any() || matches!(answer, Err(StoreError::Pending)));
-        answer
+        let result = self.ctx.has_tree(project, root);
+        self.has_pending.set(self.has_pending() || matches!(result, Err(StoreError::Pending)));
+        result
     }
 
     fn merge_trees(

@@ -22,6 +22,7 @@ pub(super) fn bound(outcome: &mut Outcome, result: &mut TaskResult) {
     if let Outcome::Ended { reason, .. } = outcome {
         *reason = shortened(reason, REASON_BYTES_MAX);
     }
+
     let parts = [
         ("the task's values ($RUNYARD_OUTPUT)", encode(&result.values).len()),
         ("the task's summary ($RUNYARD_SUMMARY)", result.summary.len()),
@@ -32,15 +33,18 @@ pub(super) fn bound(outcome: &mut Outcome, result: &mut TaskResult) {
         ("the task's list of outputs", encode(&result.outputs).len()),
         ("the task's list of inputs", encode(&result.mounts_unsure).len()),
     ];
-    let sum: usize = parts.iter().map(|(_, bytes)| bytes).sum();
-    if sum <= RESULT_BYTES_MAX {
+    let total_bytes: usize = parts.iter().map(|(_, bytes)| bytes).sum();
+    if total_bytes <= RESULT_BYTES_MAX {
         return;
     }
-    let (what, bytes) = parts.into_iter().max_by_key(|(_, bytes)| *bytes).unwrap_or_default();
+
+    let (largest_part, bytes) =
+        parts.into_iter().max_by_key(|(_, bytes)| *bytes).unwrap_or_default();
     let too_large = format!(
-        "{what}: {bytes} bytes, but a task's whole result, excluding the contents of its outputs, is \
+        "{largest_part}: {bytes} bytes, but a task's whole result, excluding the contents of its outputs, is \
          limited to {RESULT_BYTES_MAX} bytes; write large data to a file and declare that as an output"
     );
+
     *result = TaskResult::default();
     *outcome = match std::mem::replace(outcome, Outcome::Succeeded) {
         Outcome::Succeeded => Outcome::Ended { cause: Cause::Failure, reason: too_large },

@@ -19,8 +19,9 @@ const REPLICAS_MAX: usize = 1_000;
 pub struct ReplicaToArchive {
     task: Arc<Task>,
     /// The last attempt to archive.
-    to: u32,
-    copy: Digest,
+    last_attempt: u32,
+    /// A digest of those attempts as they were when the batch was built.
+    digest: Digest,
 }
 
 impl ReplicaToArchive {
@@ -28,16 +29,20 @@ impl ReplicaToArchive {
         &self.task.key.project
     }
 
-    pub(super) fn part(&self) -> ArchiveRecord {
+    pub(super) fn archive_record(&self) -> ArchiveRecord {
         let mut task = Task::clone(&self.task);
-        task.attempts.retain(|attempt| attempt.number <= self.to);
+        task.attempts.retain(|attempt| attempt.number <= self.last_attempt);
         ArchiveRecord::Replica(Arc::new(task))
     }
 
     /// Returns the replica's entry in the `ArchiveRuns` command, once it is archived at `offset`.
-    pub(super) fn leaves(&self, offset: u64) -> ArchivedReplica {
-        let (task, to, copy) = (self.task.key.clone(), self.to, self.copy);
-        ArchivedReplica { task, to, offset, copy }
+    pub(super) fn command_entry(&self, offset: u64) -> ArchivedReplica {
+        ArchivedReplica {
+            task: self.task.key.clone(),
+            to: self.last_attempt,
+            offset,
+            copy: self.digest,
+        }
     }
 }
 
@@ -50,34 +55,42 @@ struct ArchivableReplicas<'a> {
 }
 
 /// Returns the replicas to archive from every project that has accumulated enough attempts.
-pub(super) fn old(state: &State, stuck: &BTreeSet<ProjectName>) -> Vec<ReplicaToArchive> {
+pub(super) fn replicas_to_archive(
+    state: &State,
+    stuck_projects: &BTreeSet<ProjectName>,
+) -> Vec<ReplicaToArchive> {
     if !state.supports_replica_archive_and_run_delete() {
         return Vec::new();
     }
-    let mut found: BTreeMap<&ProjectName, ArchivableReplicas<'_>> = BTreeMap::new();
+
+    let mut by_project: BTreeMap<&ProjectName, ArchivableReplicas<'_>> = BTreeMap::new();
     for ((project, name), deployment) in state.deployments.iter() {
-        if stuck.contains(project) {
+        if stuck_projects.contains(project) {
             continue;
         }
         let tasks = deployment.revisions.iter().flat_map(|revision| {
-            let gone = revision.archived.len() >= revision.spec.replicas_max() as usize;
-            let own = (!gone).then(|| state.replicas(project, name, revision.number));
-            own.into_iter().flatten()
+            let is_archived = revision.archived.len() >= revision.spec.replicas_max() as usize;
+            let replicas = (!is_archived).then(|| state.replicas(project, name, revision.number));
+            replicas.into_iter().flatten()
         });
         for task in tasks {
-            if let Some(to) = state.last_archivable_attempt(task) {
-                let own = found.entry(project).or_default();
-                let going = task.attempts.iter().filter(|attempt| attempt.number <= to);
-                own.attempts += going.count();
-                own.replicas.push((task, to));
+            if let Some(last_attempt) = state.last_archivable_attempt(task) {
+                let archivable = by_project.entry(project).or_default();
+                let attempts =
+                    task.attempts.iter().filter(|attempt| attempt.number <= last_attempt);
+                archivable.attempts += attempts.count();
+                archivable.replicas.push((task, last_attempt));
             }
         }
     }
-    let enough = found.into_values().filter(|own| own.attempts >= ATTEMPTS_BATCH);
-    let each = enough.flat_map(|own| own.replicas.into_iter().take(REPLICAS_MAX));
-    let replica = |(task, to): (&Arc<Task>, u32)| {
-        let copy = state.archived_attempts_digest(task, to);
-        ReplicaToArchive { task: Arc::clone(task), to, copy }
+
+    let full_batches =
+        by_project.into_values().filter(|archivable| archivable.attempts >= ATTEMPTS_BATCH);
+    let selected =
+        full_batches.flat_map(|archivable| archivable.replicas.into_iter().take(REPLICAS_MAX));
+    let replica = |(task, last_attempt): (&Arc<Task>, u32)| {
+        let digest = state.archived_attempts_digest(task, last_attempt);
+        ReplicaToArchive { task: Arc::clone(task), last_attempt, digest }
     };
-    each.map(replica).collect()
+    selected.map(replica).collect()
 }

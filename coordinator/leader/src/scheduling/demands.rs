@@ -22,7 +22,7 @@ const DEMANDS_MAX: usize = 4_096;
 ///
 /// This is a compromise. A stage that takes longer loses work when its node closes, but keeping all
 /// such stages away would idle the fleet long before its maintenance.
-const UNKNOWN_MS: u64 = 3_600_000;
+const ASSUMED_DURATION_MS: u64 = 3_600_000;
 /// Number of a pipeline's recent runs that are used to estimate a stage's duration.
 const RUNS_MAX: usize = 8;
 
@@ -40,25 +40,25 @@ pub(crate) struct DemandQueue {
 /// A placeable task, with the number of tasks of its stage that are considered before it.
 type ReadyTask<'a> = (usize, &'a Arc<Task>);
 
-/// Returns the tasks that may be placed at `now`, at most `of_stage_max` per stage. A stage's tasks
+/// Returns the tasks that may be placed at `now`, at most `per_stage_max` per stage. A stage's tasks
 /// are usually alike, so the result for the first ones applies to the rest.
-pub(crate) fn demands(state: &State, now: DurationMs, of_stage_max: usize) -> DemandQueue {
-    demands_including(state, now, of_stage_max, &[])
+pub(crate) fn demands(state: &State, now: DurationMs, per_stage_max: usize) -> DemandQueue {
+    demands_including(state, now, per_stage_max, &[])
 }
 
-/// Like [`demands`], but no limit omits those of the `wanted` tasks that may be placed.
+/// Like [`demands`], but no limit omits those of the `required` tasks that may be placed.
 pub(super) fn demands_including(
     state: &State,
     now: DurationMs,
-    of_stage_max: usize,
-    wanted: &[&TaskKey],
+    per_stage_max: usize,
+    required: &[&TaskKey],
 ) -> DemandQueue {
-    gather(state, now, of_stage_max, DEMANDS_MAX, wanted)
+    collect_demands(state, now, per_stage_max, DEMANDS_MAX, required)
 }
 
 /// Returns all tasks that may be placed at `now`, however many they are.
 pub(super) fn whole_queue(state: &State, now: DurationMs) -> Vec<Demand> {
-    gather(state, now, usize::MAX, usize::MAX, &[]).list
+    collect_demands(state, now, usize::MAX, usize::MAX, &[]).list
 }
 
 /// Returns the whole queue as one pass would consider it, always including `task` if it may be
@@ -67,95 +67,105 @@ pub fn queue_including_task(state: &State, now: DurationMs, task: &TaskKey) -> V
     demands_including(state, now, usize::MAX, &[task]).list
 }
 
-fn gather(
+fn collect_demands(
     state: &State,
     now: DurationMs,
-    of_stage_max: usize,
-    most: usize,
-    wanted: &[&TaskKey],
+    per_stage_max: usize,
+    limit: usize,
+    required: &[&TaskKey],
 ) -> DemandQueue {
-    let mut found = DemandQueue::default();
-    let mut next: Option<u64> = None;
+    let mut queue = DemandQueue::default();
+    let mut next_ready_ms: Option<u64> = None;
     let mut ready: Vec<ReadyTask<'_>> = Vec::new();
-    let mut first = state.queued.first().cloned();
-    while let Some(key) = first {
-        let mut taken = 0;
-        let mut left = if owner_may_run_tasks(state, &key) {
+
+    let mut stage_start = state.queued.first().cloned();
+    while let Some(key) = stage_start {
+        let mut stage_count = 0;
+        let mut free_slots = if owner_may_run_tasks(state, &key) {
             remaining_parallelism(state, &key)
         } else {
             Some(0)
         };
-        let last = TaskKey { index: Some(u32::MAX), ..key.clone() };
-        for key in state.queued.range(key..=last.clone()) {
-            if taken >= of_stage_max {
-                found.cut = true;
-                if !wanted.iter().any(|one| (key..=&last).contains(one)) {
+        let stage_end = TaskKey { index: Some(u32::MAX), ..key.clone() };
+        for key in state.queued.range(key..=stage_end.clone()) {
+            if stage_count >= per_stage_max {
+                queue.cut = true;
+                if !required.iter().any(|required_key| (key..=&stage_end).contains(required_key)) {
                     break;
                 }
-                if !wanted.contains(&key) {
+                if !required.contains(&key) {
                     continue;
                 }
             }
+
             let Some(task) = state.tasks.get(key) else { continue };
             if task.not_before > now {
-                let wait = task.not_before.0 - now.0;
-                next = Some(next.map_or(wait, |other| other.min(wait)));
+                let wait_ms = task.not_before.0 - now.0;
+                next_ready_ms =
+                    Some(next_ready_ms.map_or(wait_ms, |earliest_ms| earliest_ms.min(wait_ms)));
                 continue;
             }
             if !task.attempts.is_empty() && !state.has_no_blocking_attempt(task) {
                 continue;
             }
-            match &mut left {
+
+            match &mut free_slots {
                 Some(0) => break,
-                Some(left) => *left -= 1,
+                Some(free_slots) => *free_slots -= 1,
                 None => {}
             }
-            ready.push((taken, task));
-            taken += 1;
+            ready.push((stage_count, task));
+            stage_count += 1;
         }
-        first = state.queued.range((Bound::Excluded(last), Bound::Unbounded)).next().cloned();
+        stage_start =
+            state.queued.range((Bound::Excluded(stage_end), Bound::Unbounded)).next().cloned();
     }
+
     // Add tasks whose attempt is lost. They count as running until a replacement is placed.
     let lost = state.replaceable.keys().filter_map(|key| state.tasks.get(key));
     let lost = lost.filter(|task| {
         state.has_no_blocking_attempt(task) && owner_may_run_tasks(state, &task.key)
     });
     ready.extend(lost.map(|task| (0, task)));
+
     ready.sort_by_key(urgency);
-    if ready.len() > most {
-        found.cut = true;
-        ready = share(alternate_owners(state, ready), most, now, wanted);
+    if ready.len() > limit {
+        queue.cut = true;
+        ready = select_fairly(alternate_owners(state, ready), limit, now, required);
     }
-    found.list = ready.iter().map(|(_, task)| demand(state, task)).collect();
-    for (demand, (_, task)) in found.list.iter_mut().zip(ready) {
+
+    queue.list = ready.iter().map(|(_, task)| demand(state, task)).collect();
+    for (demand, (_, task)) in queue.list.iter_mut().zip(ready) {
         let (blamed, until) = hung_nodes(task, state.nodes.size());
         if !blamed.is_empty() && until > now {
             demand.avoid.extend(blamed.into_iter().map(|node| (node, None)));
-            next = Some(next.unwrap_or(u64::MAX).min(until.0 - now.0));
+            next_ready_ms = Some(next_ready_ms.unwrap_or(u64::MAX).min(until.0 - now.0));
         }
     }
+
     // Set durations only when they matter, because the scheduler cannot treat tasks with different
     // durations as identical.
     if state.nodes.values().any(|node| node.until.is_some()) {
-        for demand in &mut found.list {
+        for demand in &mut queue.list {
             demand.lasts_ms = required_node_time_ms(state, &demand.key);
         }
     }
     if !state.maintenance.is_empty() {
-        for demand in &mut found.list {
+        for demand in &mut queue.list {
             demand.expected_ms = expected_ms(state, &demand.key);
         }
     }
     if !state.rooms.is_empty() {
-        for demand in &mut found.list {
-            let Some(room) = state.rooms.get(&demand.key) else { continue };
-            demand.promised.clone_from(&room.nodes);
-            demand.is_made_room = state.is_preemption_in_progress(room);
-            demand.has_borrowers = !room.borrowers.is_empty();
+        for demand in &mut queue.list {
+            let Some(reservation) = state.rooms.get(&demand.key) else { continue };
+            demand.promised.clone_from(&reservation.nodes);
+            demand.is_made_room = state.is_preemption_in_progress(reservation);
+            demand.has_borrowers = !reservation.borrowers.is_empty();
         }
     }
-    found.next = next.map(Duration::from_millis);
-    found
+
+    queue.next = next_ready_ms.map(Duration::from_millis);
+    queue
 }
 
 fn urgency((_, task): &ReadyTask<'_>) -> impl Ord + use<> {
@@ -173,36 +183,39 @@ fn alternate_owners<'a>(state: &State, ready: Vec<ReadyTask<'a>>) -> Vec<ReadyTa
         numbered.extend((*count..).zip(tasks.iter().copied()));
         *count += tasks.len();
     }
+
     numbered.sort_by_key(|&(number, _)| number);
     numbered.into_iter().map(|(_, task)| task).collect()
 }
 
-/// Selects `most` tasks from `ready`, and sorts them by urgency.
+/// Selects `limit` tasks from `ready`, and sorts them by urgency.
 ///
 /// Half of the slots go to the first tasks of `ready`, and the rest to the first tasks of the other
 /// stages, so that no stage starves behind tasks that do not fit. If there are more stages than
-/// slots, they take turns. The `wanted` tasks are always included.
-fn share<'a>(
+/// slots, they take turns. The `required` tasks are always included.
+fn select_fairly<'a>(
     mut ready: Vec<ReadyTask<'a>>,
-    most: usize,
+    limit: usize,
     now: DurationMs,
-    wanted: &[&TaskKey],
+    required: &[&TaskKey],
 ) -> Vec<ReadyTask<'a>> {
-    let mut rest = ready.split_off(most / 2);
-    let places = most - ready.len();
-    rest.sort_by_key(|(before, _)| *before);
-    let firsts = rest.partition_point(|(before, _)| *before == 0);
-    if firsts > places {
+    let mut rest = ready.split_off(limit / 2);
+    let slots = limit - ready.len();
+    rest.sort_by_key(|(position, _)| *position);
+    let stage_heads = rest.partition_point(|(position, _)| *position == 0);
+    if stage_heads > slots {
         // Rotate by one position per millisecond. Passes are frequent enough that no stage is
         // skipped.
-        rest[..firsts].rotate_left((now.0 % firsts as u64) as usize);
+        rest[..stage_heads].rotate_left((now.0 % stage_heads as u64) as usize);
     }
-    for key in wanted {
-        if let Some(at) = rest.iter().position(|(_, task)| task.key == **key) {
-            rest[..=at].rotate_right(1);
+
+    for key in required {
+        if let Some(index) = rest.iter().position(|(_, task)| task.key == **key) {
+            rest[..=index].rotate_right(1);
         }
     }
-    ready.extend(rest.into_iter().take(places));
+
+    ready.extend(rest.into_iter().take(slots));
     ready.sort_by_key(urgency);
     ready
 }
@@ -241,6 +254,7 @@ pub fn demand(state: &State, task: &Task) -> Demand {
     if let Some(arch) = task.inputs.iter().find_map(|input| input.arch) {
         resources.constrain(|constraints| constraints.arch = constraints.arch.or(Some(arch)));
     }
+
     let stage = stage_of(state, &task.key);
     Demand {
         priority: task.queue_class(),
@@ -251,7 +265,7 @@ pub fn demand(state: &State, task: &Task) -> Demand {
         is_trial: is_trial(state, task),
         // The replacement of a lost attempt is not queued, and so cannot preempt.
         lends_reservation: state.preempts_within_class() && task.state == TaskState::Queued,
-        since_ms: task.queued_at.map_or(0, |at| at.0),
+        since_ms: task.queued_at.map_or(0, |queued_at| queued_at.0),
         nodes: task.nodes,
         network: task.network.as_deref().map(str::to_owned),
         mounts: mounts.collect(),
@@ -284,8 +298,9 @@ pub(crate) fn required_node_time_ms(state: &State, key: &TaskKey) -> Option<u64>
     if stage.preparation.is_none() {
         return lasts_ms(stage);
     }
+
     let stages = &state.run(&key.project, key.run()?)?.pipeline.stages;
-    stages.iter().filter(|other| other.needs.contains(&stage.name)).filter_map(lasts_ms).min()
+    stages.iter().filter(|consumer| consumer.needs.contains(&stage.name)).filter_map(lasts_ms).min()
 }
 
 /// Estimates a task's duration. Returns 0 for tasks that can be evicted at any time, such as
@@ -294,22 +309,22 @@ fn expected_ms(state: &State, key: &TaskKey) -> u64 {
     let Some(stage) = stage_of(state, key).filter(|stage| stage.checkpoint.is_none()) else {
         return 0;
     };
-    lasts_ms(stage).or_else(|| took_ms(state, key)).unwrap_or(UNKNOWN_MS)
+    lasts_ms(stage).or_else(|| recent_duration_ms(state, key)).unwrap_or(ASSUMED_DURATION_MS)
 }
 
 /// Returns the longest recent duration of the task's stage, from this run or the newest run in
 /// which the stage had a result.
-fn took_ms(state: &State, key: &TaskKey) -> Option<u64> {
+fn recent_duration_ms(state: &State, key: &TaskKey) -> Option<u64> {
     let Parent::Stage { run, stage } = &key.parent else { return None };
     let runs = state.runs.range(..=(key.project.clone(), run.clone())).rev();
-    let runs = runs.take_while(|((project, other), _)| {
-        *project == key.project && other.pipeline == run.pipeline
+    let runs = runs.take_while(|((project, name), _)| {
+        *project == key.project && name.pipeline == run.pipeline
     });
-    let mut took = runs.take(RUNS_MAX).filter_map(|(_, run)| {
+    let mut durations_ms = runs.take(RUNS_MAX).filter_map(|(_, run)| {
         let progress = run.stages.get(stage)?;
         progress.took_ms.iter().copied().max()
     });
-    took.next()
+    durations_ms.next()
 }
 
 pub(super) fn stage_of<'a>(state: &'a State, key: &TaskKey) -> Option<&'a Stage> {
@@ -339,7 +354,7 @@ mod tests {
         env.queue_task(late.clone(), Vec::new());
         let reserved = runyard_test_state::task("crowd-1/a[4000]");
         for ms in 0..8 {
-            let list = gather(&env.state, DurationMs(ms), 2, 8, &[&reserved]).list;
+            let list = collect_demands(&env.state, DurationMs(ms), 2, 8, &[&reserved]).list;
             let has = |key: &TaskKey| list.iter().any(|demand| demand.key == *key);
             assert!(has(&late) && has(&reserved) && list.len() == 8, "{list:?}");
         }
@@ -356,7 +371,7 @@ mod tests {
         }
         let all: Vec<ReadyTask<'_>> = env.state.tasks.values().map(|task| (0, task)).collect();
         let at = |ms, wanted: Option<&TaskKey>| {
-            let taken = share(all.clone(), MOST, DurationMs(ms), wanted.as_slice());
+            let taken = select_fairly(all.clone(), MOST, DurationMs(ms), wanted.as_slice());
             assert!(taken.len() == MOST && taken.is_sorted_by_key(urgency), "{taken:?}");
             taken.into_iter().map(|(_, task)| task.key.clone()).collect::<Vec<_>>()
         };

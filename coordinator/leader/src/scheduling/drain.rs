@@ -6,7 +6,7 @@
 
 use runyard_state::entity::{Eligibility, Node, Task};
 use runyard_state::{Command, EvictAttempt, State};
-use runyard_types::{DurationMs, Parent, ProjectName, WorkerKey};
+use runyard_types::{DurationMs, Parent, ProjectName, Protocol, WorkerKey};
 
 use crate::soft_state::LeaderSoftState;
 
@@ -14,60 +14,65 @@ use crate::soft_state::LeaderSoftState;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DrainAction {
     /// Evict the worker now.
-    Leaves,
+    Evict,
     /// Keep the worker for now, for this reason.
-    Stays(&'static str),
+    Keep(&'static str),
 }
 
 /// The revisions that have had a replica evicted in this pass.
 type DrainedRevisions<'a> = Vec<(&'a ProjectName, &'a Parent)>;
 
 /// Returns commands that evict the workers that are due to leave draining nodes.
-pub(crate) fn evict(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
+pub(crate) fn evict(soft_state: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
     if !state.supports_eviction() {
         return Vec::new();
     }
+
     let draining = state.nodes.values().filter(|node| node.eligibility == Eligibility::Draining);
     // Handle nodes past their deadline first: they evict unconditionally, and the other nodes must
     // account for that.
-    let (over, patient): (Vec<&Node>, Vec<&Node>) =
-        draining.map(|node| &**node).partition(|node| is_over(node, now));
-    let mut moved = DrainedRevisions::new();
-    let nodes = over.into_iter().chain(patient);
-    nodes.flat_map(|node| evict_from(live, state, now, node, &mut moved)).collect()
+    let (overdue, within_deadline): (Vec<&Node>, Vec<&Node>) =
+        draining.map(|node| &**node).partition(|node| is_past_deadline(node, now));
+    let mut drained_revisions = DrainedRevisions::new();
+    let nodes = overdue.into_iter().chain(within_deadline);
+    nodes
+        .flat_map(|node| evict_from(soft_state, state, now, node, &mut drained_revisions))
+        .collect()
 }
 
-fn is_over(node: &Node, now: DurationMs) -> bool {
-    node.empty_by.is_some_and(|by| now >= by)
+fn is_past_deadline(node: &Node, now: DurationMs) -> bool {
+    node.empty_by.is_some_and(|deadline| now >= deadline)
 }
 
 fn evict_from<'a>(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
     node: &'a Node,
-    moved: &mut DrainedRevisions<'a>,
+    drained_revisions: &mut DrainedRevisions<'a>,
 ) -> Vec<Command> {
-    let is_over = is_over(node, now);
-    let leaves = |key: &&WorkerKey| match fate(live, state, key) {
-        DrainAction::Leaves => true,
-        DrainAction::Stays(_) => is_over && !is_leaving(state, key),
+    let is_past_deadline = is_past_deadline(node, now);
+    let should_evict = |key: &&WorkerKey| match drain_action(soft_state, state, key) {
+        DrainAction::Evict => true,
+        DrainAction::Keep(_) => is_past_deadline && !is_ending(state, key),
     };
+
     let mut commands = Vec::new();
-    for key in node.workers.iter().filter(leaves) {
+    for key in node.workers.iter().filter(should_evict) {
         let task = &key.attempt.task;
         // Evict one replica per revision per pass. The check for a second one would still see the
         // first as ready, on whichever node it runs.
         if matches!(task.parent, Parent::Revision { .. }) {
             let revision = (&task.project, &task.parent);
-            if moved.contains(&revision) && !is_over {
+            if drained_revisions.contains(&revision) && !is_past_deadline {
                 continue;
             }
-            moved.push(revision);
+            drained_revisions.push(revision);
         }
+
         let reason = match node.reason.as_str() {
             "" => format!("node {} is being drained", node.name),
-            why => format!("node {} is being drained ({why})", node.name),
+            drain_reason => format!("node {} is being drained ({drain_reason})", node.name),
         };
         commands.push(Command::EvictAttempt(EvictAttempt { attempt: key.attempt.clone(), reason }));
     }
@@ -76,65 +81,72 @@ fn evict_from<'a>(
 
 /// Returns commands that evict every worker from a node whose host is about to shut down.
 pub fn evict_all(state: &State, node: &Node) -> Vec<Command> {
-    let why = node.trouble.as_deref().unwrap_or("its host is about to shut down");
-    let reason = format!("node {}: {why}", node.name);
-    let staying =
-        node.workers.iter().filter(|key| state.supports_eviction() && !is_leaving(state, key));
+    let cause = node.trouble.as_deref().unwrap_or("its host is about to shut down");
+    let reason = format!("node {}: {cause}", node.name);
+    let active_workers =
+        node.workers.iter().filter(|key| state.supports_eviction() && !is_ending(state, key));
     let evict =
         |key: &WorkerKey| EvictAttempt { attempt: key.attempt.clone(), reason: reason.clone() };
-    staying.map(|key| Command::EvictAttempt(evict(key))).collect()
+    active_workers.map(|key| Command::EvictAttempt(evict(key))).collect()
 }
 
 /// Returns the workers that a draining node is waiting for, each with the reason.
 pub fn awaited<'a>(
-    live: &'a LeaderSoftState,
+    soft_state: &'a LeaderSoftState,
     state: &'a State,
     node: &'a Node,
 ) -> impl Iterator<Item = (&'a WorkerKey, String)> {
-    let workers = node.workers.iter().filter(|_| node.eligibility == Eligibility::Draining);
-    workers.map(|key| match fate(live, state, key) {
-        DrainAction::Leaves => (key, "it is about to be evicted".to_owned()),
-        DrainAction::Stays(why) => (key, why.to_owned()),
+    let draining_workers = (node.eligibility == Eligibility::Draining).then_some(&node.workers);
+    draining_workers.into_iter().flatten().map(|key| match drain_action(soft_state, state, key) {
+        DrainAction::Evict => (key, "it is about to be evicted".to_owned()),
+        DrainAction::Keep(reason) => (key, reason.to_owned()),
     })
 }
 
-fn fate(live: &LeaderSoftState, state: &State, key: &WorkerKey) -> DrainAction {
+fn drain_action(soft_state: &LeaderSoftState, state: &State, key: &WorkerKey) -> DrainAction {
     let Some((task, attempt)) = state.attempt(&key.attempt) else {
-        return DrainAction::Stays("it is unknown to the coordinator");
+        return DrainAction::Keep("it is unknown to the coordinator");
     };
     if attempt.outcome.is_some() {
-        return DrainAction::Stays("it has ended and is being cleaned up");
+        return DrainAction::Keep("it has ended and is being cleaned up");
     }
     if attempt.stop.is_some() {
-        return DrainAction::Stays("it is stopping");
+        return DrainAction::Keep("it is stopping");
     }
     if attempt.started_at.is_none() || state.stage_checkpoint_config(&task.key).is_some() {
-        return DrainAction::Leaves;
+        return DrainAction::Evict;
     }
-    let Parent::Revision { deployment, revision } = &task.key.parent else {
-        return DrainAction::Stays("it saves no checkpoints, so it may run to completion");
+    let Parent::Revision { deployment: name, revision: number } = &task.key.parent else {
+        return DrainAction::Keep("it saves no checkpoints, so it may run to completion");
     };
-    let known =
-        state.deployment(&task.key.project, deployment).and_then(|it| it.revision(*revision));
+
+    let project = &task.key.project;
+    let revision =
+        state.deployment(project, name).and_then(|deployment| deployment.revision(*number));
     let replicas = || {
-        let all = state.replicas(&task.key.project, deployment, *revision);
-        all.filter(|replica| known.is_none_or(|known| known.wants(replica)))
+        state
+            .replicas(project, name, *number)
+            .filter(|replica| revision.is_none_or(|revision| revision.wants(replica)))
     };
-    let all = replicas().count() as u32;
-    if all < 2 {
-        return DrainAction::Stays("it is the only replica, so moving it would cause downtime");
+    let replica_count = replicas().count() as u32;
+    if replica_count < 2 {
+        return DrainAction::Keep("it is the only replica, so moving it would cause downtime");
     }
-    let revision = (task.key.project.clone(), deployment.clone(), *revision);
-    let gateways = live.revision(&revision);
+
+    let reports = soft_state.revision(&(project.clone(), name.clone(), *number));
     // A new leader has no gateway reports yet. Reports may also predate another replica's eviction,
     // so check the state as well.
-    let is_routed = known.is_none_or(|it| it.spec.protocol != runyard_types::Protocol::None);
-    let all_serve = !(is_routed && gateways.is_empty())
-        && gateways.iter().all(|gateway| gateway.ready_replicas >= all)
-        && replicas().all(|it| is_running(it) && known.is_none_or(|own| own.has_passed_check(it)));
-    match all_serve {
-        true => DrainAction::Leaves,
-        false => DrainAction::Stays("it keeps serving until all other replicas are ready"),
+    let is_routed = revision.is_none_or(|revision| revision.spec.protocol != Protocol::None);
+    let are_all_serving = !(is_routed && reports.is_empty())
+        && reports.iter().all(|report| report.ready_replicas >= replica_count)
+        && replicas().all(|replica| {
+            is_running(replica)
+                && revision.is_none_or(|revision| revision.has_passed_check(replica))
+        });
+    if are_all_serving {
+        DrainAction::Evict
+    } else {
+        DrainAction::Keep("it keeps serving until all other replicas are ready")
     }
 }
 
@@ -144,9 +156,10 @@ fn is_running(replica: &Task) -> bool {
     })
 }
 
-fn is_leaving(state: &State, key: &WorkerKey) -> bool {
-    let known = state.attempt(&key.attempt);
-    known.is_none_or(|(_, attempt)| attempt.outcome.is_some() || attempt.stop.is_some())
+fn is_ending(state: &State, key: &WorkerKey) -> bool {
+    state
+        .attempt(&key.attempt)
+        .is_none_or(|(_, attempt)| attempt.outcome.is_some() || attempt.stop.is_some())
 }
 
 #[cfg(test)]
@@ -183,8 +196,8 @@ mod tests {
         env.ok(Command::DrainNode(DrainNode { node, patience, reason, principal }));
     }
 
-    fn asked(live: &LeaderSoftState, env: &StateFixture) -> Vec<EvictAttempt> {
-        let commands = evict(live, &env.state, env.state.clock.elapsed);
+    fn asked(soft_state: &LeaderSoftState, env: &StateFixture) -> Vec<EvictAttempt> {
+        let commands = evict(soft_state, &env.state, env.state.clock.elapsed);
         let asked = commands.into_iter().map(|command| match command {
             Command::EvictAttempt(evict) => evict,
             other => panic!("{other:?}"),
@@ -194,7 +207,7 @@ mod tests {
 
     #[test]
     fn drain_evicts_checkpointing_tasks_immediately_and_others_at_deadline() {
-        let (live, mut env) = (LeaderSoftState::new(), StateFixture::new());
+        let (soft_state, mut env) = (LeaderSoftState::new(), StateFixture::new());
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.submit(WORK);
@@ -204,28 +217,28 @@ mod tests {
             attempts.push(env.place(task, &["n1"]));
         }
         attempts[..2].iter().for_each(|attempt| runs(&mut env, attempt));
-        assert_eq!(asked(&live, &env), []);
+        assert_eq!(asked(&soft_state, &env), []);
         drain(&mut env, Some(DurationMs(60_000)));
-        let first = asked(&live, &env);
+        let first = asked(&soft_state, &env);
         let named: Vec<_> = first.iter().map(|evict| evict.attempt.to_string()).collect();
         assert_eq!(named, ["w-1/late.1", "w-1/saves.1"], "what has not begun loses nothing");
         assert_eq!(first[0].reason, "node n1 is being drained (new fan)");
         for evict in first {
             env.ok(Command::EvictAttempt(evict));
         }
-        assert_eq!(asked(&live, &env), []);
-        let waits: Vec<_> = awaited(&live, &env.state, &env.state.nodes[&n1()]).collect();
+        assert_eq!(asked(&soft_state, &env), []);
+        let waits: Vec<_> = awaited(&soft_state, &env.state, &env.state.nodes[&n1()]).collect();
         assert_eq!(waits.len(), 3, "{waits:?}");
         assert!(waits[1].1.contains("may run to completion"), "{waits:?}");
         env.pass(60_000);
-        let last = asked(&live, &env);
+        let last = asked(&soft_state, &env);
         assert_eq!(last.len(), 1);
         assert_eq!(last[0].attempt, attempts[1]);
     }
 
     #[test]
     fn drain_evicts_replicas_one_at_a_time_and_spares_sole_replica() {
-        let (live, mut env) = (LeaderSoftState::new(), StateFixture::new());
+        let (soft_state, mut env) = (LeaderSoftState::new(), StateFixture::new());
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.model();
@@ -234,7 +247,7 @@ mod tests {
         runs(&mut env, &alone);
         env.advance(first, RevisionStep::Serving);
         drain(&mut env, None);
-        assert_eq!(asked(&live, &env), [], "its users would notice");
+        assert_eq!(asked(&soft_state, &env), [], "its users would notice");
         let open = runyard_state::SetEligibility {
             node: n1(),
             eligibility: Eligibility::Open,
@@ -245,10 +258,10 @@ mod tests {
 
         deploy_two(&mut env, ["n1", "n1"]);
         drain(&mut env, None);
-        say(&live, 1);
-        assert_eq!(asked(&live, &env), [], "the other one is not ready");
-        say(&live, 2);
-        assert_eq!(named(&asked(&live, &env)), ["digits@2/replica[0].1"], "one at a time");
+        say(&soft_state, 1);
+        assert_eq!(asked(&soft_state, &env), [], "the other one is not ready");
+        say(&soft_state, 2);
+        assert_eq!(named(&asked(&soft_state, &env)), ["digits@2/replica[0].1"], "one at a time");
     }
 
     /// Deploys a second revision with one replica on each of `nodes`.
@@ -263,11 +276,11 @@ mod tests {
     }
 
     /// Reports, as a gateway, how many replicas of the second revision are ready.
-    fn say(live: &LeaderSoftState, ready_replicas: u32) {
+    fn say(soft_state: &LeaderSoftState, ready_replicas: u32) {
         let deployment = "digits".parse().expect("a name");
         let key = (ProjectName::default_project(), deployment, 2);
         let report = RevisionReport { revision: 2, ready_replicas, ..Default::default() };
-        live.set_revision_report(&n1(), key, report);
+        soft_state.set_revision_report(&n1(), key, report);
     }
 
     fn named(asked: &[EvictAttempt]) -> Vec<String> {
@@ -276,7 +289,7 @@ mod tests {
 
     #[test]
     fn draining_two_nodes_does_not_evict_all_replicas() {
-        let (live, mut env) = (LeaderSoftState::new(), StateFixture::new());
+        let (soft_state, mut env) = (LeaderSoftState::new(), StateFixture::new());
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
         env.node("n2", &[]);
@@ -288,13 +301,13 @@ mod tests {
         deploy_two(&mut env, ["n1", "n2"]);
         drain(&mut env, None);
         drain_node(&mut env, "n2".parse().expect("a name"), Some(DurationMs(60_000)));
-        assert_eq!(asked(&live, &env), [], "a new leader has heard no gateway yet");
-        say(&live, 2);
-        let mut first = asked(&live, &env);
+        assert_eq!(asked(&soft_state, &env), [], "a new leader has heard no gateway yet");
+        say(&soft_state, 2);
+        let mut first = asked(&soft_state, &env);
         assert_eq!(named(&first), ["digits@2/replica[0].1"]);
         env.ok(Command::EvictAttempt(first.remove(0)));
-        assert_eq!(asked(&live, &env), [], "what the gateway says is old");
+        assert_eq!(asked(&soft_state, &env), [], "what the gateway says is old");
         env.pass(60_000);
-        assert_eq!(named(&asked(&live, &env)), ["digits@2/replica[1].1"], "its time is over");
+        assert_eq!(named(&asked(&soft_state, &env)), ["digits@2/replica[1].1"], "its time is over");
     }
 }

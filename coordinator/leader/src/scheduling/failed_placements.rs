@@ -8,19 +8,19 @@ use runyard_types::{Cause, DurationMs, NodeName, Outcome};
 
 /// Number of consecutive errors on one node after which the whole node is avoided, not just the
 /// devices.
-const OF_NODE: usize = 2;
+const ERRORS_TO_AVOID_NODE: usize = 2;
 /// How long a retry waits for other nodes than those blamed for a hang. The others may be held by
 /// work that never ends.
 const HANG_AVOIDANCE_MS: u64 = 600_000;
 
 /// Returns the nodes blamed for the task's latest consecutive hangs, and until when to avoid them
-/// on the elapsed clock. Earlier hangs count only while the cluster's `nodes` leave enough others.
-pub(super) fn hung_nodes(task: &Task, nodes: usize) -> (BTreeSet<NodeName>, DurationMs) {
-    let spare = nodes.saturating_sub(task.nodes as usize);
-    let tries = task.attempts.iter().rev().filter(|attempt| !is_given_back(attempt));
+/// on the elapsed clock. Earlier hangs count only while enough other nodes remain.
+pub(super) fn hung_nodes(task: &Task, node_count: usize) -> (BTreeSet<NodeName>, DurationMs) {
+    let spare_nodes = node_count.saturating_sub(task.nodes as usize);
+    let attempts = task.attempts.iter().rev().filter(|attempt| !was_requeued(attempt));
     let mut blamed = BTreeSet::new();
-    for node in tries.map_while(Attempt::stopping_hang).flat_map(|hang| &hang.avoid) {
-        if blamed.len() < spare {
+    for node in attempts.map_while(Attempt::stopping_hang).flat_map(|hang| &hang.avoid) {
+        if blamed.len() < spare_nodes {
             blamed.insert(node.clone());
         }
     }
@@ -28,26 +28,27 @@ pub(super) fn hung_nodes(task: &Task, nodes: usize) -> (BTreeSet<NodeName>, Dura
 }
 
 /// Returns the devices (`Some(uuid)`) involved in the task's latest run of consecutive errors, and
-/// the nodes (`None`) that had at least `OF_NODE` of those errors.
+/// the nodes (`None`) that had at least `ERRORS_TO_AVOID_NODE` of those errors.
 pub(super) fn failed_placements(task: &Task) -> BTreeSet<(NodeName, Option<String>)> {
-    let mut places = BTreeSet::new();
+    let mut avoided = BTreeSet::new();
     let mut errors: BTreeMap<&NodeName, usize> = BTreeMap::new();
-    let tries = task.attempts.iter().rev().filter(|attempt| !is_given_back(attempt));
-    for attempt in tries.take_while(|attempt| is_error(attempt)) {
+    let attempts = task.attempts.iter().rev().filter(|attempt| !was_requeued(attempt));
+    for attempt in attempts.take_while(|attempt| is_error(attempt)) {
         let Some(worker) = culprit(attempt) else { continue };
         let devices = worker.devices.iter().cloned().map(Some);
-        places.extend(devices.map(|device| (worker.node.clone(), device)));
-        let on_node = errors.entry(&worker.node).or_default();
-        *on_node += 1;
-        if *on_node >= OF_NODE {
-            places.insert((worker.node.clone(), None));
+        avoided.extend(devices.map(|device| (worker.node.clone(), device)));
+
+        let node_errors = errors.entry(&worker.node).or_default();
+        *node_errors += 1;
+        if *node_errors >= ERRORS_TO_AVOID_NODE {
+            avoided.insert((worker.node.clone(), None));
         }
     }
-    places
+    avoided
 }
 
 /// Returns whether the attempt was requeued without having failed, as a prefetched attempt can be.
-fn is_given_back(attempt: &Attempt) -> bool {
+fn was_requeued(attempt: &Attempt) -> bool {
     attempt.stop.as_ref().is_some_and(|stop| stop.given_back)
 }
 
@@ -60,7 +61,7 @@ fn is_error(attempt: &Attempt) -> bool {
 fn culprit(attempt: &Attempt) -> Option<&Worker> {
     match attempt.workers.as_slice() {
         _ if attempt.stopping_hang().is_some() => None,
-        [only] => Some(only),
+        [worker] => Some(worker),
         gang => gang.get(attempt.decisive? as usize),
     }
 }

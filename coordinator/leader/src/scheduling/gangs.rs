@@ -17,29 +17,32 @@ use crate::soft_state::LeaderSoftState;
 /// Stops the survivors of at most one gang, because two gangs might be counting on the same
 /// capacity.
 pub(crate) fn stop_gang_survivors(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
 ) -> Option<Command> {
-    let mut lost = state.replaceable.iter().filter_map(|(key, reason)| {
+    let mut lost_gangs = state.replaceable.iter().filter_map(|(key, reason)| {
         let task = state.tasks.get(key).filter(|task| owner_may_run_tasks(state, &task.key))?;
         // Anything left of an older attempt has already been asked to stop.
-        let rest = state.holding(task).filter(|attempt| attempt.outcome.is_none())?;
-        Some((task, rest, reason))
+        let surviving_attempt = state.holding(task).filter(|attempt| attempt.outcome.is_none())?;
+        Some((task, surviving_attempt, reason))
     });
-    let first = lost.next()?;
-    let (mut nodes, queue) = (cluster(state), demands(state, now, OF_STAGE_MAX).list);
-    mark_old_agents(live, &mut nodes);
-    add_sharing(live, state, now, &mut nodes);
-    let limits = pass_options(state, now);
-    std::iter::once(first).chain(lost).find_map(|(task, rest, reason)| {
+    let first = lost_gangs.next()?;
+
+    let mut fleet = cluster(state);
+    let queue = demands(state, now, OF_STAGE_MAX).list;
+    mark_old_agents(soft_state, &mut fleet);
+    add_sharing(soft_state, state, now, &mut fleet);
+    let options = pass_options(state, now);
+
+    std::iter::once(first).chain(lost_gangs).find_map(|(task, surviving_attempt, reason)| {
         // Tasks ahead of the gang in the queue are placed first.
         let queue: Vec<_> = queue.iter().cloned().chain([demand(state, task)]).collect();
-        let plan = schedule(&without(&nodes, task, rest), &queue, &limits);
-        let placed = plan.placements.iter().any(|placement| placement.task == task.key);
-        placed.then(|| {
+        let plan = schedule(&without_attempt(&fleet, task, surviving_attempt), &queue, &options);
+        let is_placed = plan.placements.iter().any(|placement| placement.task == task.key);
+        is_placed.then(|| {
             Command::StopAttempt(StopAttempt {
-                attempt: AttemptKey { task: task.key.clone(), number: rest.number },
+                attempt: AttemptKey { task: task.key.clone(), number: surviving_attempt.number },
                 cause: Cause::Error,
                 reason: format!("{reason}; the gang can be rescheduled without that node"),
                 give_back: false,
@@ -49,20 +52,23 @@ pub(crate) fn stop_gang_survivors(
 }
 
 /// Returns the cluster as it would be if the attempt released its resources on reachable nodes.
-fn without(nodes: &ClusterSnapshot, task: &Task, attempt: &Attempt) -> ClusterSnapshot {
-    let mut nodes = nodes.clone();
+fn without_attempt(fleet: &ClusterSnapshot, task: &Task, attempt: &Attempt) -> ClusterSnapshot {
+    let mut fleet = fleet.clone();
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     for (rank, worker) in (0..).zip(&attempt.workers) {
-        let holds = worker.phase != WorkerPhase::Released && worker.wedged.is_none();
-        let Some(node) = nodes.nodes.get_mut(&worker.node).filter(|_| holds) else { continue };
+        if worker.phase == WorkerPhase::Released || worker.wedged.is_some() {
+            continue;
+        }
+        let Some(node) = fleet.nodes.get_mut(&worker.node) else { continue };
+
         node.cpu_used = node.cpu_used.saturating_sub(task.resources.cpu);
         node.memory_used = node.memory_used.saturating_sub(task.resources.memory);
         release_devices(node, &WorkerKey { attempt: key.clone(), rank }, worker);
         if node.availability != Availability::Lost {
-            give_back(nodes.gpu_quotas.get_mut(&task.key.project), worker.gpu_thousandths());
+            give_back(fleet.gpu_quotas.get_mut(&task.key.project), worker.gpu_thousandths());
         }
     }
-    nodes
+    fleet
 }
 
 #[cfg(test)]
@@ -96,21 +102,22 @@ mod tests {
     #[test]
     fn f27_lost_gang_survivors_are_stopped_only_when_replacement_gang_fits() {
         let (mut env, other) = lost(GANG);
-        let (live, now) = (LeaderSoftState::new(), env.state.clock.elapsed);
+        let (soft_state, now) = (LeaderSoftState::new(), env.state.clock.elapsed);
         assert_eq!(
-            stop_gang_survivors(&live, &env.state, now),
+            stop_gang_survivors(&soft_state, &env.state, now),
             None,
             "n3 is taken: the rest may run on"
         );
         env.finish(other, Outcome::Succeeded, 0, Default::default());
-        let Some(Command::StopAttempt(stop)) = stop_gang_survivors(&live, &env.state, now) else {
+        let Some(Command::StopAttempt(stop)) = stop_gang_survivors(&soft_state, &env.state, now)
+        else {
             panic!("n2, which it has, and n3 would do");
         };
         assert_eq!(stop.attempt.to_string(), "gang-1/a.1");
         env.ok(Command::StopAttempt(stop));
         let ended = &env.state.tasks[&task("gang-1/a")];
         assert!(ended.attempts[0].outcome.is_some(), "nobody waits for n1 any more");
-        assert_eq!(stop_gang_survivors(&live, &env.state, now), None);
+        assert_eq!(stop_gang_survivors(&soft_state, &env.state, now), None);
     }
 
     #[test]
@@ -118,10 +125,14 @@ mod tests {
         let (mut env, other) = lost(&GANG.replace("version: 1", "version: 2"));
         env.finish(other, Outcome::Succeeded, 0, Default::default());
         for new_pipelines in [false, true] {
-            let live = LeaderSoftState::new();
+            let soft_state = LeaderSoftState::new();
             let can = crate::AgentCapabilities { new_pipelines, ..Default::default() };
-            live.open_session(&"n3".parse().expect("a name"), tokio::sync::mpsc::channel(1).0, can);
-            let stop = stop_gang_survivors(&live, &env.state, env.state.clock.elapsed);
+            soft_state.open_session(
+                &"n3".parse().expect("a name"),
+                tokio::sync::mpsc::channel(1).0,
+                can,
+            );
+            let stop = stop_gang_survivors(&soft_state, &env.state, env.state.clock.elapsed);
             assert_eq!(stop.is_some(), new_pipelines);
         }
     }

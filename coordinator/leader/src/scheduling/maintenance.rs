@@ -9,10 +9,10 @@ use super::preempt::wall;
 /// Returns the commands that begin or end maintenance windows at `now`.
 pub(crate) fn due_commands(state: &State, now: DurationMs) -> Vec<Command> {
     let wall = wall(state, now);
-    let due = state.maintenance.iter().filter_map(|(number, planned)| {
-        if wall >= planned.until {
+    let due = state.maintenance.iter().filter_map(|(number, window)| {
+        if wall >= window.until {
             Some(Command::EndMaintenance(*number))
-        } else if state.is_due(planned, wall) {
+        } else if state.is_due(window, wall) {
             Some(Command::BeginMaintenance(*number))
         } else {
             None

@@ -25,80 +25,84 @@ use crate::soft_state::LeaderSoftState;
 pub(super) const OF_STAGE_MAX: usize = 128;
 /// A further limit on tasks per stage, multiplied by the number of nodes plus one. A small cluster
 /// could not fit more, so considering them would be wasted work.
-const OF_STAGE_NODE: usize = 16;
+const PER_STAGE_AND_NODE_MAX: usize = 16;
 /// How often the whole queue is scanned when none of the first tasks of any stage can be placed.
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of placements per Raft log entry.
-const BATCH: usize = 256;
+const PLACEMENTS_PER_ENTRY_MAX: usize = 256;
 /// Maximum number of tasks that one pass prefetches.
 const PREFETCHED_MAX: usize = 1_024;
 
 /// Places queued tasks at `now` on the state's elapsed clock. Returns the log entries to propose
 /// and when to run the next pass.
 pub fn place(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
 ) -> (Vec<Vec<Command>>, Requeue) {
-    let waits = state.nodes.values().any(|node| !node.next.is_empty());
-    if state.queued.is_empty() && state.replaceable.is_empty() && !waits {
-        live.set_queue_memory(QueueMemory::default());
+    let has_prefetched = state.nodes.values().any(|node| !node.next.is_empty());
+    if state.queued.is_empty() && state.replaceable.is_empty() && !has_prefetched {
+        soft_state.set_queue_memory(QueueMemory::default());
         return (Vec::new(), Requeue::Idle);
     }
-    let of_stage = OF_STAGE_MAX.min(OF_STAGE_NODE * (state.nodes.size() + 1));
-    let fleet = present(live, state, now);
+
+    let per_stage_max = OF_STAGE_MAX.min(PER_STAGE_AND_NODE_MAX * (state.nodes.size() + 1));
+    let fleet = present(soft_state, state, now);
     let reserved: Vec<&TaskKey> =
         fleet.sharing.memory.reserved_tasks().chain(state.rooms.keys()).collect();
-    let mut found = demands_including(state, now, of_stage, &reserved);
-    live.prefer_input_nodes(state, &mut found.list);
-    let (mut placements, mut plan) = placements(state, &fleet, now, &found.list);
-    if placements.is_empty() && found.cut {
+    let mut queue = demands_including(state, now, per_stage_max, &reserved);
+    soft_state.prefer_input_nodes(state, &mut queue.list);
+
+    let (mut placements, mut plan) = plan_placements(state, &fleet, now, &queue.list);
+    if placements.is_empty() && queue.cut {
         // The omitted tasks may differ from those that did not fit, in their mounts or their failed
         // placements.
-        if live.is_due("the whole queue", FULL_SCAN_INTERVAL) {
-            found = demands_including(state, now, usize::MAX, &reserved);
-            live.prefer_input_nodes(state, &mut found.list);
-            (placements, plan) = self::placements(state, &fleet, now, &found.list);
+        if soft_state.is_due("full queue scan", FULL_SCAN_INTERVAL) {
+            queue = demands_including(state, now, usize::MAX, &reserved);
+            soft_state.prefer_input_nodes(state, &mut queue.list);
+            (placements, plan) = plan_placements(state, &fleet, now, &queue.list);
         } else {
-            found.next =
-                Some(found.next.map_or(FULL_SCAN_INTERVAL, |next| next.min(FULL_SCAN_INTERVAL)));
+            queue.next =
+                Some(queue.next.map_or(FULL_SCAN_INTERVAL, |next| next.min(FULL_SCAN_INTERVAL)));
         }
     }
-    live.set_queue_memory(plan.memory);
-    let mut again = None;
-    let mut rooms = Vec::new();
-    if !found.list.is_empty() {
-        again = Some(INTERVAL);
-        if live.is_due("room for what goes first", INTERVAL) {
-            match preempt::make_room(state, now, &fleet, &found.list) {
-                Some(made) => rooms = made,
-                None => again = None,
+    soft_state.set_queue_memory(plan.memory);
+
+    let mut preemption_check = None;
+    let mut preemptions = Vec::new();
+    if !queue.list.is_empty() {
+        preemption_check = Some(INTERVAL);
+        if soft_state.is_due("preemption check", INTERVAL) {
+            match preempt::make_room(state, now, &fleet, &queue.list) {
+                Some(commands) => preemptions = commands,
+                None => preemption_check = None,
             }
         }
     }
+
     let overdue = prefetch::overdue(state, now);
-    let mut entries: Vec<Vec<Command>> =
-        placements.chunks(BATCH).map(|batch| placing(state, batch, &plan.reservations)).collect();
-    entries.extend([overdue, rooms].into_iter().filter(|commands| !commands.is_empty()));
-    let look = waits.then_some(TIMEOUT);
-    (
-        entries,
-        found
-            .next
-            .into_iter()
-            .chain(look)
-            .chain(again)
-            .min()
-            .map_or(Requeue::OnChange, Requeue::After),
-    )
+    let mut entries: Vec<Vec<Command>> = placements
+        .chunks(PLACEMENTS_PER_ENTRY_MAX)
+        .map(|batch| placement_entry(state, batch, &plan.reservations))
+        .collect();
+    entries.extend([overdue, preemptions].into_iter().filter(|commands| !commands.is_empty()));
+
+    let prefetch_check = has_prefetched.then_some(TIMEOUT);
+    let delay = [queue.next, prefetch_check, preemption_check].into_iter().flatten().min();
+    (entries, delay.map_or(Requeue::OnChange, Requeue::After))
 }
 
 /// Returns the commands of one log entry: the placements, and which of them borrow reserved resources.
-fn placing(state: &State, batch: &[Placement], reservations: &[Reservation]) -> Vec<Command> {
+fn placement_entry(
+    state: &State,
+    batch: &[Placement],
+    reservations: &[Reservation],
+) -> Vec<Command> {
     let loans = reservations.iter().filter_map(|reservation| {
-        let placed = batch.iter().filter(|one| reservation.borrowers.contains(&one.task));
+        let placed =
+            batch.iter().filter(|placement| reservation.borrowers.contains(&placement.task));
         let borrowers: BTreeSet<_> = placed
-            .filter_map(|one| Some(state.next_attempt(state.tasks.get(&one.task)?)))
+            .filter_map(|placement| Some(state.next_attempt(state.tasks.get(&placement.task)?)))
             .collect();
         let task = (!borrowers.is_empty()).then(|| reservation.task.clone())?;
         Some(Command::LendReservation(LendReservation { task, borrowers }))
@@ -113,7 +117,7 @@ pub(super) fn pass_options(state: &State, now: DurationMs) -> PassOptions {
 
 /// Returns placements for `demands`, and the rest of the plan. The tasks that fit come first, then
 /// the tasks that are prefetched behind other attempts.
-fn placements(
+fn plan_placements(
     state: &State,
     fleet: &ClusterSnapshot,
     now: DurationMs,
@@ -122,13 +126,15 @@ fn placements(
     if demands.is_empty() {
         return Default::default();
     }
+
     let options = PassOptions { listed_max: PREFETCHED_MAX, ..pass_options(state, now) };
     let mut plan = schedule(fleet, demands, &options);
     // Other reservations need no protection from prefetching, which stops at the first waiting task
     // that cannot be prefetched itself.
     let being_freed = demands.iter().filter(|demand| demand.is_made_room);
     let reserved: Vec<NodeName> =
-        being_freed.flat_map(|one| one.promised.iter().cloned()).collect();
+        being_freed.flat_map(|demand| demand.promised.iter().cloned()).collect();
+
     let mut placements: Vec<Placement> = std::mem::take(&mut plan.placements)
         .into_iter()
         .map(|placement| Placement {
@@ -141,20 +147,26 @@ fn placements(
             after: None,
         })
         .collect();
+
     let waiting = plan.waiting.iter().map(|waiting| &waiting.task);
-    let behind = prefetch::behind(state, now, &placements, waiting, &reserved);
-    placements.extend(behind);
+    let prefetched = prefetch::behind(state, now, &placements, waiting, &reserved);
+    placements.extend(prefetched);
     (placements, plan)
 }
 
 /// Returns the cluster with the nodes that have no session with this leader marked unreachable.
 /// After a failover the state briefly lists every node as ready, and a task placed on a dead node
 /// would be stuck for minutes.
-pub(super) fn present(live: &LeaderSoftState, state: &State, now: DurationMs) -> ClusterSnapshot {
+pub(super) fn present(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+) -> ClusterSnapshot {
     let mut fleet = cluster(state);
-    add_sharing(live, state, now, &mut fleet);
-    mark_old_agents(live, &mut fleet);
-    for name in live.absent(state.nodes.keys()) {
+    add_sharing(soft_state, state, now, &mut fleet);
+    mark_old_agents(soft_state, &mut fleet);
+
+    for name in soft_state.absent(state.nodes.keys()) {
         if let Some(node) = fleet.nodes.get_mut(name)
             && node.availability == Availability::Open
         {
@@ -178,27 +190,28 @@ pub fn emptied(mut fleet: ClusterSnapshot) -> ClusterSnapshot {
     fleet
 }
 
-/// Returns `fleet` without the allocations of the attempts that `gone` selects.
+/// Returns `fleet` without the allocations of the attempts that `is_removed` selects.
 pub(crate) fn without(
     state: &State,
     mut fleet: ClusterSnapshot,
-    gone: impl Fn(&TaskKey, &Attempt) -> bool,
+    is_removed: impl Fn(&TaskKey, &Attempt) -> bool,
 ) -> ClusterSnapshot {
     for node in state.nodes.values() {
         let Some(entry) = fleet.nodes.get_mut(&node.name) else { continue };
-        for worker in &node.workers {
-            let Some((task, attempt)) = state.attempt(&worker.attempt) else { continue };
-            let stays = attempt.is_behind() || node.wedged.contains_key(worker);
-            if stays || !gone(&task.key, attempt) {
+        for key in &node.workers {
+            let Some((task, attempt)) = state.attempt(&key.attempt) else { continue };
+            let frees_nothing = attempt.is_behind() || node.wedged.contains_key(key);
+            if frees_nothing || !is_removed(&task.key, attempt) {
                 continue;
             }
+
             entry.cpu_used = entry.cpu_used.saturating_sub(task.resources.cpu);
             entry.memory_used = entry.memory_used.saturating_sub(task.resources.memory);
-            let Some(own) = attempt.workers.get(worker.rank as usize) else { continue };
-            release_devices(entry, worker, own);
+            let Some(worker) = attempt.workers.get(key.rank as usize) else { continue };
+            release_devices(entry, key, worker);
             // GPUs on lost nodes do not count against the quota.
             if node.liveness != Liveness::Lost {
-                give_back(fleet.gpu_quotas.get_mut(&task.key.project), own.gpu_thousandths());
+                give_back(fleet.gpu_quotas.get_mut(&task.key.project), worker.gpu_thousandths());
             }
         }
     }
@@ -212,40 +225,46 @@ pub(super) fn release_devices(node: &mut Node, key: &WorkerKey, worker: &entity:
             device.holder = None;
             continue;
         };
+
         // Remove only one: workers of different projects can have the same name.
-        let own = DeviceShare { holder: key.to_string(), thousandths };
-        if let Some(at) = device.shares.iter().position(|share| *share == own) {
-            device.shares.remove(at);
+        let worker_share = DeviceShare { holder: key.to_string(), thousandths };
+        if let Some(index) = device.shares.iter().position(|share| *share == worker_share) {
+            device.shares.remove(index);
         }
     }
 }
 
 /// Returns the scheduler's view of a node's devices. A wedged worker's devices are withheld,
-/// because no preemption can free them. `name` describes the worker that holds a device, and
-/// `wedged` describes a wedged worker.
+/// because no preemption can free them. `describe_holder` describes the worker that holds a device, and
+/// `describe_wedged` describes a wedged worker.
 pub fn devices(
     node: &entity::Node,
-    name: impl Fn(&WorkerKey) -> String,
-    wedged: impl Fn(&WorkerKey) -> String,
+    describe_holder: impl Fn(&WorkerKey) -> String,
+    describe_wedged: impl Fn(&WorkerKey) -> String,
 ) -> Vec<Device> {
-    let one = |device: &entity::NodeDevice| {
+    let convert = |device: &entity::NodeDevice| {
         let is_wedged = |worker: &&WorkerKey| node.wedged.contains_key(*worker);
         let holder = node.used.devices.get(&device.uuid).filter(|worker| !is_wedged(worker));
         let shares = node.used.sharers(&device.uuid).filter(|(worker, _)| !is_wedged(worker));
-        let stuck = node.used.holders(&device.uuid).map(|(worker, _)| worker).find(is_wedged);
+        let wedged_holder =
+            node.used.holders(&device.uuid).map(|(worker, _)| worker).find(is_wedged);
+
         Device {
             uuid: device.uuid.clone(),
             model: device.model.clone(),
             memory: device.memory,
-            holder: holder.map(&name),
+            holder: holder.map(&describe_holder),
             shares: shares
-                .map(|(worker, thousandths)| DeviceShare { holder: name(worker), thousandths })
+                .map(|(worker, thousandths)| DeviceShare {
+                    holder: describe_holder(worker),
+                    thousandths,
+                })
                 .collect(),
-            withheld: device.withheld().or_else(|| stuck.map(&wedged)),
+            withheld: device.withheld().or_else(|| wedged_holder.map(&describe_wedged)),
             versions: device.versions,
         }
     };
-    node.devices.iter().map(one).collect()
+    node.devices.iter().map(convert).collect()
 }
 
 /// Returns the scheduler's view of the cluster. The order of a queue also needs [`add_sharing`].
@@ -268,6 +287,7 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
                     None => Availability::Open,
                 },
             };
+
             let entry = Node {
                 cpu: node.cpu,
                 memory: node.memory,
@@ -279,7 +299,7 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
                 availability,
                 networks: node.networks.clone(),
                 behind: node.reach.behind.clone(),
-                apart: apart(node),
+                apart: gang_exclusions(node),
                 mounts: node.mounts.clone(),
                 containers: !node.containers.is_empty(),
                 refuses_forks: false,
@@ -290,12 +310,13 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
                 left_ms: node.until.map(|until| until.since(state.clock.wall).0),
                 closes_ms: state
                     .next_maintenance_deadline(node)
-                    .map(|at| at.since(state.clock.wall).0),
+                    .map(|deadline| deadline.since(state.clock.wall).0),
                 tenants: Vec::new(),
             };
             (node.name.clone(), entry)
         })
         .collect();
+
     ClusterSnapshot {
         nodes,
         gpu_quotas: gpu_quotas(state),
@@ -306,12 +327,14 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
 
 /// Returns, for each network that a gang might request, the reason why no gang can include this
 /// node.
-fn apart(node: &entity::Node) -> BTreeMap<String, String> {
+fn gang_exclusions(node: &entity::Node) -> BTreeMap<String, String> {
     if node.apart.is_empty() {
         return BTreeMap::new();
     }
-    let wanted = std::iter::once(None).chain(node.networks.iter().map(|name| Some(name.as_str())));
-    wanted
+
+    let networks =
+        std::iter::once(None).chain(node.networks.iter().map(|name| Some(name.as_str())));
+    networks
         .filter_map(|network| {
             Some((
                 network.unwrap_or_default().to_owned(),
@@ -329,14 +352,20 @@ fn gpu_quotas(state: &State) -> BTreeMap<ProjectName, GpuQuota> {
     if quotas.peek().is_none() {
         return BTreeMap::new();
     }
-    let (held, served) = (state.gpu_thousandths_held(), state.replica_gpu_thousandths());
+
+    let held = state.gpu_thousandths_held();
+    let held_by_replicas = state.replica_gpu_thousandths();
     let count = |gpus: &BTreeMap<&ProjectName, u64>, project: &ProjectName| {
         gpus.get(project).copied().unwrap_or(0)
     };
     quotas
-        .map(|(project, most)| {
-            let (held, served) = (count(&held, project), count(&served, project));
-            (project.clone(), GpuQuota { held, served, most: u64::from(most) * 1_000 })
+        .map(|(project, gpus_max)| {
+            let quota = GpuQuota {
+                held: count(&held, project),
+                served: count(&held_by_replicas, project),
+                most: u64::from(gpus_max) * 1_000,
+            };
+            (project.clone(), quota)
         })
         .collect()
 }

@@ -21,7 +21,7 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 const WAIT_BEFORE_PREEMPTION_MS: u64 = 3_000;
 /// How long a task's next attempt is protected after the task was preempted. The period doubles
 /// with each further preemption, so that the task eventually finishes whatever outranks it.
-const SPARED_MS: u64 = 5 * 60_000;
+const PROTECTION_MS: u64 = 5 * 60_000;
 
 /// Returns commands that preempt attempts so that waiting tasks fit, or `None` if no preemption is
 /// possible in the current state. `fleet` is the leader's view of the nodes.
@@ -34,85 +34,100 @@ pub(super) fn make_room(
     if !state.supports_eviction() {
         return None;
     }
-    let class = |key: &TaskKey| {
-        let task = state.tasks.get(key).filter(|_| state.queued.contains(key));
-        task.map_or(i32::MIN, |task| task.class())
+
+    let class = |key: &TaskKey| match state.tasks.get(key) {
+        Some(task) if state.queued.contains(key) => task.class(),
+        _ => i32::MIN,
     };
-    let highest = queue.iter().map(|demand| class(&demand.key)).max()?;
+    let highest_class = queue.iter().map(|demand| class(&demand.key)).max()?;
+
     let lenders = lenders(state);
-    let wants_gpus = queue.iter().filter(|demand| demand.resources.gpu.count > 0);
-    let claimants: BTreeSet<_> = wants_gpus.map(|one| (&one.key.project, &one.owner)).collect();
+    let gpu_demands = queue.iter().filter(|demand| demand.resources.gpu.count > 0);
+    let claimants: BTreeSet<_> =
+        gpu_demands.map(|demand| (&demand.key.project, &demand.owner)).collect();
     let is_contested_trial = |task: &Task| {
         is_trial(state, task) && {
             let (project, owner) = state.usage_account(&task.key);
             claimants.iter().any(|&claimant| claimant != (&project, &owner))
         }
     };
+
     let borrowers: BTreeSet<&TaskKey> = lenders.keys().map(|attempt| &attempt.task).collect();
     let active = state.active.iter().filter_map(|key| state.tasks.get(key));
     let mut candidates = active
         .filter(|task| {
-            task.class() < highest || borrowers.contains(&task.key) || is_contested_trial(task)
+            task.class() < highest_class
+                || borrowers.contains(&task.key)
+                || is_contested_trial(task)
         })
         .peekable();
     candidates.peek()?;
+
     let running: Vec<PreemptibleAttempt> = candidates
-        .filter_map(|task| running(state, now, task))
-        .map(|one| {
-            let borrowed_from = lenders.get(&one.attempt).map(|&task| task.clone());
-            PreemptibleAttempt { borrowed_from, ..one }
+        .filter_map(|task| preemptible_attempt(state, now, task))
+        .map(|candidate| {
+            let borrowed_from = lenders.get(&candidate.attempt).map(|&task| task.clone());
+            PreemptibleAttempt { borrowed_from, ..candidate }
         })
-        .filter(|one| !one.is_protected || one.borrowed_from.is_some())
+        .filter(|candidate| !candidate.is_protected || candidate.borrowed_from.is_some())
         .collect();
     if running.is_empty() {
         return Some(Vec::new());
     }
+
     // Count the capacity of attempts that are already stopping as free.
     let mut fleet = without(state, fleet.clone(), |_, attempt| is_stopping(attempt));
     remove_stopping(state, now, &mut fleet.sharing);
     let wall = wall(state, now);
-    let waits = |demand: &Demand| match wall.0.saturating_sub(demand.since_ms)
-        < WAIT_BEFORE_PREEMPTION_MS
-    {
-        true => i32::MIN,
-        false => class(&demand.key),
+    let preempting_class = |demand: &Demand| {
+        let waited_ms = wall.0.saturating_sub(demand.since_ms);
+        if waited_ms < WAIT_BEFORE_PREEMPTION_MS { i32::MIN } else { class(&demand.key) }
     };
-    let limits = pass_options(state, now);
-    let found = preempt(&fleet, queue, &running, waits, &limits).into_iter();
-    let command = found.map(|room| {
+
+    let options = pass_options(state, now);
+    let preemptions = preempt(&fleet, queue, &running, preempting_class, &options).into_iter();
+    let commands = preemptions.map(|preemption| {
         Command::Preempt(Preempt {
-            task: room.task,
-            nodes: room.nodes.into_iter().collect(),
-            victims: room.victims.into_iter().collect(),
+            task: preemption.task,
+            nodes: preemption.nodes.into_iter().collect(),
+            victims: preemption.victims.into_iter().collect(),
         })
     });
-    Some(command.collect())
+    Some(commands.collect())
 }
 
 /// Returns the task's current attempt if it may be preempted.
-fn running(state: &State, now: DurationMs, task: &Task) -> Option<PreemptibleAttempt> {
+fn preemptible_attempt(state: &State, now: DurationMs, task: &Task) -> Option<PreemptibleAttempt> {
     let attempt = task.attempts.last()?;
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
-    let hears = |worker: &Worker| {
+    let would_free_capacity = |worker: &Worker| {
         let node = state.nodes.get(&worker.node);
         // If a prefetched attempt waits behind this one, it would take the freed capacity.
         node.is_some_and(|node| node.liveness == Liveness::Ready && !node.next.contains_key(&key))
     };
-    let can_leave = matches!(task.key.parent, Parent::Stage { .. })
+    let is_preemptible = matches!(task.key.parent, Parent::Stage { .. })
         && attempt.outcome.is_none()
         && attempt.stop.is_none()
         && attempt.after.is_none()
-        && attempt.workers.iter().all(|worker| worker.wedged.is_none() && hears(worker))
+        && attempt
+            .workers
+            .iter()
+            .all(|worker| worker.wedged.is_none() && would_free_capacity(worker))
         && state.lease_of(&task.key).is_none();
-    can_leave.then(|| PreemptibleAttempt {
+
+    is_preemptible.then(|| PreemptibleAttempt {
         attempt: key.clone(),
         class: task.class(),
         owner: state.usage_account(&task.key).1,
         shares: attempt.workers.iter().map(|worker| worker.share.unwrap_or(WHOLE_GPU)).collect(),
-        trial: stage_of(state, &task.key).filter(|_| is_trial(state, task)).map(interruption),
+        trial: if is_trial(state, task) {
+            stage_of(state, &task.key).map(interruption)
+        } else {
+            None
+        },
         borrowed_from: None,
-        is_protected: attempt.had_room(state.clock, now) < spared(task),
-        workers: attempt.workers.iter().map(|worker| held(state, worker)).collect(),
+        is_protected: attempt.had_room(state.clock, now) < protection_period(task),
+        workers: attempt.workers.iter().map(|worker| freed_placement(state, worker)).collect(),
         cpu: task.resources.cpu,
         memory: task.resources.memory,
         loss: loss(task, attempt, wall(state, now)),
@@ -120,36 +135,38 @@ fn running(state: &State, now: DurationMs, task: &Task) -> Option<PreemptibleAtt
 }
 
 /// Returns how long the task's current attempt is protected from preemption.
-fn spared(task: &Task) -> DurationMs {
-    let left = |attempt: &&Attempt| attempt.stop.as_ref().is_some_and(|stop| stop.preempted);
-    match task.attempts.iter().filter(left).count() as u32 {
+fn protection_period(task: &Task) -> DurationMs {
+    let was_preempted =
+        |attempt: &&Attempt| attempt.stop.as_ref().is_some_and(|stop| stop.preempted);
+    match task.attempts.iter().filter(was_preempted).count() as u32 {
         0 => DurationMs::ZERO,
-        times => DurationMs(SPARED_MS << (times - 1).min(10)),
+        times => DurationMs(PROTECTION_MS << (times - 1).min(10)),
     }
 }
 
 /// Returns what preempting the worker would free, which excludes withheld devices.
-fn held(state: &State, worker: &Worker) -> WorkerPlacement {
+fn freed_placement(state: &State, worker: &Worker) -> WorkerPlacement {
     let node = state.nodes.get(&worker.node);
     let devices = node.iter().flat_map(|node| &node.devices);
-    let own = devices.filter(|one| worker.devices.contains(&one.uuid) && one.withheld().is_none());
+    let usable = devices
+        .filter(|device| worker.devices.contains(&device.uuid) && device.withheld().is_none());
     WorkerPlacement {
         node: worker.node.clone(),
-        devices: own.map(|one| one.uuid.clone()).collect(),
+        devices: usable.map(|device| device.uuid.clone()).collect(),
     }
 }
 
 /// Returns the work that preemption would lose: everything since the attempt's last checkpoint, or
 /// since it started.
 fn loss(task: &Task, attempt: &Attempt, wall: TimestampMs) -> PreemptionCost {
-    let saved = attempt.progress.as_ref().and_then(|progress| progress.last.as_ref());
-    let since = saved.map(|point| point.saved_at).or(attempt.started_at);
-    let ms = since.map_or(0, |since| wall.since(since).0);
+    let last_checkpoint = attempt.progress.as_ref().and_then(|progress| progress.last.as_ref());
+    let since = last_checkpoint.map(|checkpoint| checkpoint.saved_at).or(attempt.started_at);
+    let lost_ms = since.map_or(0, |since| wall.since(since).0);
     let thousandths: u64 = attempt.workers.iter().map(Worker::gpu_thousandths).sum();
     let cpu_milli = task.resources.cpu.0.saturating_mul(attempt.workers.len() as u64);
     PreemptionCost {
-        device_ms: ms.saturating_mul(thousandths) / u64::from(WHOLE_GPU),
-        cpu_ms: ms.saturating_mul(cpu_milli) / 1_000,
+        device_ms: lost_ms.saturating_mul(thousandths) / u64::from(WHOLE_GPU),
+        cpu_ms: lost_ms.saturating_mul(cpu_milli) / 1_000,
     }
 }
 
@@ -207,8 +224,8 @@ mod tests {
         let left = Outcome::Ended { cause: Cause::Error, reason: "left".into() };
         env.finish(first, left, 0, Default::default());
         let second = env.place("w-1/plain", &["n1"]);
-        assert_eq!(asked(&env, SPARED_MS - 1), []);
-        assert_eq!(asked(&env, SPARED_MS), [wanted(&second)]);
+        assert_eq!(asked(&env, PROTECTION_MS - 1), []);
+        assert_eq!(asked(&env, PROTECTION_MS), [wanted(&second)]);
     }
 
     #[test]

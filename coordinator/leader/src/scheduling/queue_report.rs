@@ -24,16 +24,18 @@ pub struct QueueReport {
 }
 
 /// Runs a pass over the whole queue at `now`, on the state's elapsed clock, and changes nothing.
-pub fn queue_report(live: &LeaderSoftState, state: &State, now: DurationMs) -> QueueReport {
-    let (fleet, queue) = (present(live, state, now), whole_queue(state, now));
+pub fn queue_report(soft_state: &LeaderSoftState, state: &State, now: DurationMs) -> QueueReport {
+    let fleet = present(soft_state, state, now);
+    let queue = whole_queue(state, now);
     let plan = schedule(&fleet, &queue, &pass_options(state, now));
-    let listed = queue.iter().filter(|demand| state.queued.contains(&demand.key)).count();
+
+    let considered_count = queue.iter().filter(|demand| state.queued.contains(&demand.key)).count();
     let starting = plan.placements.len();
     let placed = plan.placements.into_iter().map(|placement| placement.task);
     QueueReport {
         waiting: placed.chain(plan.waiting.into_iter().map(|waiting| waiting.task)).collect(),
         starting,
-        omitted: state.queued.size().saturating_sub(listed),
+        omitted: state.queued.size().saturating_sub(considered_count),
         reservations: plan.reservations,
         shares: shares(&fleet, &queue),
     }

@@ -16,10 +16,11 @@ pub(super) fn running_workers(state: &State) -> Vec<RunningWorkers> {
         if resources.gpu.count == 0 {
             continue;
         }
+
         let size = (resources.gpu.count, resources.gpu.share, resources.cpu, resources.memory);
         let similar = by_size.entry(size).or_default();
-        match similar.iter_mut().find(|known| known.resources == *resources) {
-            Some(known) => known.count += 1,
+        match similar.iter_mut().find(|group| group.resources == *resources) {
+            Some(group) => group.count += 1,
             None => similar.push(RunningWorkers { resources: resources.clone(), count: 1 }),
         }
     }

@@ -14,25 +14,26 @@ use crate::soft_state::LeaderSoftState;
 
 /// Sets `fleet.sharing` as a pass at `now`, on the state's elapsed clock, would see it.
 pub fn add_sharing(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
     fleet: &mut ClusterSnapshot,
 ) {
-    let mut newest = state.clock.newest;
-    newest.0 = newest.0.saturating_add(now.0.saturating_sub(state.clock.elapsed.0));
-    let usage = state.recent_usage(newest).into_iter().map(|(account, used)| {
+    let mut usage_time = state.clock.newest;
+    usage_time.0 = usage_time.0.saturating_add(now.0.saturating_sub(state.clock.elapsed.0));
+    let usage = state.recent_usage(usage_time).into_iter().map(|(account, used)| {
         let gpu = ResourceUse { recent_ms: used.gpu_ms, held: used.gpu_thousandths_held };
         let cpu = ResourceUse { recent_ms: used.cpu_ms, held: used.cpu_milli_held };
         (account, AccountUsage { gpu, cpu })
     });
     let weights =
         state.quotas.keys().map(|project| (project.clone(), state.project_weight(project)));
+
     fleet.sharing = SharingSnapshot {
         weights: weights.collect(),
         usage: usage.collect(),
         workers: allocations(state, now, |_| true),
-        memory: live.queue_memory(),
+        memory: soft_state.queue_memory(),
     };
 }
 
@@ -46,16 +47,17 @@ pub(super) fn remove_stopping(state: &State, now: DurationMs, sharing: &mut Shar
     sharing.workers = allocations(state, now, |attempt| !is_stopping(attempt));
     for task in state.active.iter().filter_map(|key| state.tasks.get(key)) {
         // The usage has only the attempts that have an allocation and no outcome.
-        let is_counted = |one: &&Attempt| one.outcome.is_none() && one.after.is_none();
+        let is_counted = |attempt: &&Attempt| attempt.outcome.is_none() && attempt.after.is_none();
         let Some(attempt) = task.attempts.last().filter(is_counted) else { continue };
         if !is_stopping(attempt) {
             continue;
         }
-        let Some(used) = sharing.usage.get_mut(&state.usage_account(&task.key)) else { continue };
+
+        let Some(usage) = sharing.usage.get_mut(&state.usage_account(&task.key)) else { continue };
         for worker in &attempt.workers {
             if state.nodes.get(&worker.node).is_some_and(|node| node.liveness != Liveness::Lost) {
-                used.gpu.held = used.gpu.held.saturating_sub(worker.gpu_thousandths());
-                used.cpu.held = used.cpu.held.saturating_sub(task.resources.cpu.0);
+                usage.gpu.held = usage.gpu.held.saturating_sub(worker.gpu_thousandths());
+                usage.cpu.held = usage.cpu.held.saturating_sub(task.resources.cpu.0);
             }
         }
     }
@@ -63,8 +65,12 @@ pub(super) fn remove_stopping(state: &State, now: DurationMs, sharing: &mut Shar
 
 /// Returns the waiting task from which each borrower has its resources.
 pub(super) fn lenders(state: &State) -> BTreeMap<&AttemptKey, &TaskKey> {
-    let rooms = state.rooms.iter();
-    rooms.flat_map(|(task, room)| room.borrowers.iter().map(move |one| (one, task))).collect()
+    let reservations = state.rooms.iter();
+    reservations
+        .flat_map(|(task, reservation)| {
+            reservation.borrowers.iter().map(move |borrower| (borrower, task))
+        })
+        .collect()
 }
 
 /// Returns what the workers hold on each node, for the attempts that `is_included` selects. Wedged
@@ -76,13 +82,17 @@ fn allocations(
 ) -> BTreeMap<NodeName, Vec<RunningAllocation>> {
     let lenders = lenders(state);
     let allocation = |node: &Node, key: &WorkerKey| {
-        let (task, attempt) = state.attempt(&key.attempt).filter(|(_, one)| !one.is_behind())?;
-        let (worker, is_wedged) =
-            (attempt.workers.get(key.rank as usize)?, node.wedged.contains_key(key));
+        let (task, attempt) =
+            state.attempt(&key.attempt).filter(|(_, attempt)| !attempt.is_behind())?;
+        let worker = attempt.workers.get(key.rank as usize)?;
+        let is_wedged = node.wedged.contains_key(key);
         let devices = node.devices.iter().enumerate();
-        let own = devices.filter(|(_, device)| worker.devices.contains(&device.uuid));
+        let worker_devices = devices.filter(|(_, device)| worker.devices.contains(&device.uuid));
+
         (is_wedged || is_included(attempt)).then(|| RunningAllocation {
-            devices: own.map(|(place, _)| (place, worker.share.unwrap_or(WHOLE_GPU))).collect(),
+            devices: worker_devices
+                .map(|(index, _)| (index, worker.share.unwrap_or(WHOLE_GPU)))
+                .collect(),
             cpu: task.resources.cpu,
             memory: task.resources.memory,
             release: if is_wedged {
@@ -93,19 +103,25 @@ fn allocations(
             borrowed_from: lenders.get(&key.attempt).map(|&task| task.clone()),
         })
     };
-    let busy = state.nodes.values().filter(|node| !node.workers.is_empty());
-    busy.map(|node| {
-        (node.name.clone(), node.workers.iter().filter_map(|key| allocation(node, key)).collect())
-    })
-    .collect()
+
+    let busy_nodes = state.nodes.values().filter(|node| !node.workers.is_empty());
+    busy_nodes
+        .map(|node| {
+            (
+                node.name.clone(),
+                node.workers.iter().filter_map(|key| allocation(node, key)).collect(),
+            )
+        })
+        .collect()
 }
 
 /// Returns whether a revision may be stopped to free capacity: it is warm, or its successor is starting.
-fn is_evictable_revision(deployment: &Deployment, revision: u32) -> bool {
-    let is_warm = deployment.revision(revision).is_some_and(|one| one.state == RevisionState::Warm);
+fn is_evictable_revision(deployment: &Deployment, number: u32) -> bool {
+    let is_warm =
+        deployment.revision(number).is_some_and(|revision| revision.state == RevisionState::Warm);
     let is_replaced =
         deployment.rolling().is_some_and(|next| next.state == RevisionState::Starting);
-    is_warm || (is_replaced && deployment.serving == Some(revision))
+    is_warm || (is_replaced && deployment.serving == Some(number))
 }
 
 /// Returns when the attempt ends by its stage's timeout. The grace period is left out, because a
@@ -116,17 +132,16 @@ fn release_time(state: &State, now: DurationMs, task: &Task, attempt: &Attempt) 
     }
     if let Parent::Revision { deployment, revision } = &task.key.parent {
         let deployment = state.deployment(&task.key.project, deployment);
-        return match deployment
-            .is_some_and(|deployment| is_evictable_revision(deployment, *revision))
-        {
-            true => ReleaseTime::OnDemand,
-            false => ReleaseTime::Never,
-        };
+        let is_evictable =
+            deployment.is_some_and(|deployment| is_evictable_revision(deployment, *revision));
+        return if is_evictable { ReleaseTime::OnDemand } else { ReleaseTime::Never };
     }
+
     let Some(timeout) = stage_of(state, &task.key).and_then(|stage| stage.timeout) else {
         return ReleaseTime::Unknown;
     };
-    let preparation_ms = attempt.started_at.map_or(0, |at| at.since(attempt.placed_at).0);
+    let preparation_ms =
+        attempt.started_at.map_or(0, |started_at| started_at.since(attempt.placed_at).0);
     let held_ms = attempt.had_room(state.clock, now).0;
     ReleaseTime::Within(timeout.0.saturating_add(preparation_ms).saturating_sub(held_ms))
 }

@@ -32,7 +32,7 @@ pub fn secrets_for(
 ) -> Result<Vec<Secret>, Status> {
     let names = authorized_secret_names(state, node, worker)?;
     let key = key()?;
-    let mut secrets = open(&key, state, &worker.attempt.task.project, worker, &names)?;
+    let mut secrets = decrypt_secrets(&key, state, &worker.attempt.task.project, worker, &names)?;
     secrets.extend(launcher::gang_key(state, &worker.attempt, &key));
     Ok(secrets)
 }
@@ -53,7 +53,7 @@ pub fn secrets_for_git_lookup(
     }
     check_owner_may_submit(state, run).map_err(Status::failed_precondition)?;
     check_still_allowed(state, &run.project, Some(run), names)?;
-    open(&*key()?, state, &run.project, &run.name, names)
+    decrypt_secrets(&*key()?, state, &run.project, &run.name, names)
 }
 
 /// Returns the names of the secrets that a node may receive for a worker. The node must be about to
@@ -65,18 +65,20 @@ fn authorized_secret_names(
     key: &WorkerKey,
 ) -> Result<BTreeSet<SecretName>, Status> {
     // Do not reveal whether the worker exists on another node.
-    let known = state.worker(key).filter(|(_, worker)| worker.node == *node);
-    let Some((attempt, worker)) = known else {
+    let worker_on_node = state.worker(key).filter(|(_, worker)| worker.node == *node);
+    let Some((attempt, worker)) = worker_on_node else {
         return Err(Status::permission_denied(format!("node {node} has no worker {key}")));
     };
+
     let task = state.tasks.get(&key.attempt.task);
     let is_latest = task.is_some_and(|task| task.newest() == key.attempt.number);
-    let is_open = attempt.outcome.is_none() && attempt.stop.is_none();
-    if !is_latest || !is_open || worker.phase >= WorkerPhase::Running {
+    let is_active = attempt.outcome.is_none() && attempt.stop.is_none();
+    if !is_latest || !is_active || worker.phase >= WorkerPhase::Running {
         return Err(Status::failed_precondition(format!(
             "cannot deliver secrets to worker {key}: it is not about to start"
         )));
     }
+
     let project = &key.attempt.task.project;
     let names = match &key.attempt.task.parent {
         Parent::Stage { run, .. } => {
@@ -96,6 +98,7 @@ fn authorized_secret_names(
         }
     };
     let names = names.unwrap_or_default();
+
     let run = key.attempt.task.run().and_then(|run| state.run(project, run));
     check_still_allowed(state, project, run.map(|run| &**run), &names)?;
     Ok(names)
@@ -120,7 +123,7 @@ fn check_still_allowed(
     Ok(())
 }
 
-fn open(
+fn decrypt_secrets(
     key: &EncryptionKey,
     state: &State,
     project: &ProjectName,
@@ -130,12 +133,12 @@ fn open(
     let mut secrets = Vec::new();
     for name in names {
         let remedy = format!("an admin can set it with `runyard secrets set {name}`");
-        let known = state.secrets.get(&(project.clone(), name.clone())).ok_or_else(|| {
+        let stored = state.secrets.get(&(project.clone(), name.clone())).ok_or_else(|| {
             Status::failed_precondition(format!(
                 "secret {name} no longer exists in project {project}; {remedy}"
             ))
         })?;
-        let value = decrypt_secret(key, project, name, &known.sealed).ok_or_else(|| {
+        let value = decrypt_secret(key, project, name, &stored.sealed).ok_or_else(|| {
             Status::failed_precondition(format!(
                 "cannot decrypt secret {name}: it was not encrypted with the cluster's current sealing key; \
                  {remedy}"
@@ -143,7 +146,9 @@ fn open(
         })?;
         secrets.push(Secret { name: name.to_string(), value: value.into() });
     }
-    let bytes: usize = secrets.iter().map(|one| one.name.len() + one.value.len() + 2).sum();
+
+    let bytes: usize =
+        secrets.iter().map(|secret| secret.name.len() + secret.value.len() + 2).sum();
     if bytes > BYTES_MAX {
         return Err(Status::failed_precondition(format!(
             "the secrets of {recipient} total {bytes} bytes, over the limit of {BYTES_MAX} per stage; use \

@@ -16,13 +16,14 @@ pub fn name(text: &str) -> Result<SecretName, Status> {
 }
 
 /// Checks that a value can be passed to a stage and masked in its logs.
-fn check(value: &[u8]) -> Result<(), Status> {
-    let refuse = |why: String| Err(Status::invalid_argument(why));
+fn check_value(value: &[u8]) -> Result<(), Status> {
+    let refuse = |reason: String| Err(Status::invalid_argument(reason));
     let text = std::str::from_utf8(value).unwrap_or("\0");
     if text.contains('\0') {
         return refuse("a secret must be UTF-8 text without NUL bytes, because it is passed in an environment \
              variable; encode it, for example with base64".to_owned());
     }
+
     // Log masking ignores surrounding whitespace.
     let bytes = text.trim_ascii().len();
     if bytes < BYTES_MIN {
@@ -61,8 +62,9 @@ pub fn set_secret(
     principal: String,
 ) -> Result<SetSecret, Status> {
     if !is_region(&name, value) {
-        check(value)?;
+        check_value(value)?;
     }
+
     let sealed = encrypt_secret_with_nonce(nonce, key, &project, &name, value);
     let sealed = sealed.map_err(|error| Status::internal(error.to_string()))?;
     Ok(SetSecret { project, name, sealed, key: state.sealing_key(), principal })
@@ -83,14 +85,14 @@ mod tests {
     #[test]
     fn a26_invalid_secret_value_is_rejected_without_echoing_it() {
         for value in ["hunter22", "two\nlines", "ü234567", " hunter22\n"] {
-            check(value.as_bytes()).expect(value);
+            check_value(value.as_bytes()).expect(value);
         }
-        check(&vec![b'x'; BYTES_MAX]).expect("as much as may be");
+        check_value(&vec![b'x'; BYTES_MAX]).expect("as much as may be");
         let long = vec![b'x'; BYTES_MAX + 1];
         for value in
             [b"1".as_slice(), b"", b"hunter2", b"   1234\n\n\n\n", b"hun\0ter22", &[0xff; 9], &long]
         {
-            let refused = check(value).expect_err("refused");
+            let refused = check_value(value).expect_err("refused");
             assert!(!refused.message().contains("hun"), "{refused:?}");
         }
     }

@@ -11,15 +11,19 @@ use crate::soft_state::LeaderSoftState;
 
 /// Returns the next step of every running sweep that has one, for a leader without an archive or a
 /// cache of sweeps.
-pub fn advance_sweeps(live: &LeaderSoftState, state: &State, now: TimestampMs) -> Vec<Command> {
+pub fn advance_sweeps(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    now: TimestampMs,
+) -> Vec<Command> {
     let sweeps = state.running_sweeps();
-    sweeps.filter_map(|task| advance_sweep(live, state, task, now, &EmptyStore)).collect()
+    sweeps.filter_map(|task| advance_sweep(soft_state, state, task, now, &EmptyStore)).collect()
 }
 
 /// Returns the next step of the running sweep `task`, or `None` if it has to wait for its trials.
 /// The answer changes with the state, with workers' reports, and, under a budget, with the time.
 pub fn advance_sweep(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     task: &Task,
     now: TimestampMs,
@@ -29,14 +33,15 @@ pub fn advance_sweep(
     let summary = summarize_sweep(state, run, task.stage.as_ref()?, now)?;
     let step = match summary.sweep.origin {
         None => origin::start(state, run, &summary, store),
-        Some(_) => next_step(live, state, run, &summary, store),
+        Some(_) => next_step(soft_state, state, run, &summary, store),
     }?;
-    let (task, revision) = (task.key.clone(), summary.sweep.revision);
-    Some(Command::AdvanceSweep(Box::new(AdvanceSweep { task, revision, step })))
+
+    let advance = AdvanceSweep { task: task.key.clone(), revision: summary.sweep.revision, step };
+    Some(Command::AdvanceSweep(Box::new(advance)))
 }
 
 fn next_step(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     state: &State,
     run: &Run,
     summary: &SweepSummary<'_>,
@@ -49,13 +54,15 @@ fn next_step(
         let reason = "the sweep's GPU budget is used up".to_owned();
         return Some(SweepStep::DropUnstarted { reason });
     }
+
     let slots = state.free_trial_slots(summary.task) as usize;
     if let Some(step) = new_trials::search(run, summary, slots, store) {
         return Some(step);
     }
     if summary.trials.iter().any(|trial| trial.status.is_open()) {
-        return early_stop::record_rungs(live, summary);
+        return early_stop::record_rungs(soft_state, summary);
     }
+
     match state.open_trials(summary.task) {
         0 => new_trials::confirm(summary, slots).or_else(|| Some(conclude::conclude(summary))),
         // Only confirmation runs are open. They may hold the slots that an extension waits for.

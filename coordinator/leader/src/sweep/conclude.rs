@@ -1,4 +1,4 @@
-//! Decides how a sweep ends, and words its result.
+//! Decides how a sweep ends, and describes its result.
 
 use std::collections::BTreeSet;
 
@@ -23,18 +23,20 @@ pub(super) fn missing_metric(summary: &SweepSummary<'_>) -> Option<SweepStep> {
     Some(SweepStep::Fail { cause: Cause::Failure, reason })
 }
 
-/// Describes the fault if at least `least` trials have succeeded and none has reported the metric.
-fn describe_missing_metric(summary: &SweepSummary<'_>, least: usize) -> Option<String> {
+/// Describes the fault if at least `trials_min` trials have succeeded and none has reported the metric.
+fn describe_missing_metric(summary: &SweepSummary<'_>, trials_min: usize) -> Option<String> {
     let metric = &summary.tune.metric.name;
     let tasks = || summary.trials.iter().map(|trial| trial.task);
     let is_reported = summary.trials.iter().any(|trial| trial.value.is_some())
         || tasks().any(|task| task.result.metrics.contains_key(metric));
     let succeeded = tasks().filter(|task| task.state == TaskState::Succeeded).count();
-    if is_reported || succeeded < least {
+    if is_reported || succeeded < trials_min {
         return None;
     }
+
     let names: BTreeSet<&String> = tasks().flat_map(|task| task.result.metrics.keys()).collect();
-    let listed: Vec<_> = names.iter().take(NAMES_MAX).map(|name| format!("`{name}`")).collect();
+    let quoted_names: Vec<_> =
+        names.iter().take(NAMES_MAX).map(|name| format!("`{name}`")).collect();
     let remedy = match names.len() {
         0 => {
             "they reported no metrics; write it to $RUNYARD_METRICS, or log it with TensorBoard or \
@@ -43,7 +45,7 @@ fn describe_missing_metric(summary: &SweepSummary<'_>, least: usize) -> Option<S
         }
         count => format!(
             "they reported {}{}; correct `tune.metric.name`",
-            listed.join(", "),
+            quoted_names.join(", "),
             if count > NAMES_MAX { " and more" } else { "" }
         ),
     };
@@ -61,6 +63,7 @@ pub(super) fn conclude(summary: &SweepSummary<'_>) -> SweepStep {
     if let Some(reason) = describe_missing_metric(summary, 1) {
         return SweepStep::Fail { cause: Cause::Failure, reason };
     }
+
     let find = |state| summary.trials.iter().find(|trial| trial.task.state == state);
     let failed = summary.trials.iter().find(|trial| trial.status == TrialStatus::Failed);
     let (cause, example) = match (failed, find(TaskState::Error)) {
@@ -69,16 +72,18 @@ pub(super) fn conclude(summary: &SweepSummary<'_>) -> SweepStep {
         (trial, _) => (Cause::Failure, trial.or(summary.trials.first())),
     };
     let example = example.map_or_else(String::new, |trial| {
-        let why = shortened(&trial.reason(summary.tune), QUOTE_BYTES_MAX);
-        format!("; trial {}: {why}; see `runyard logs '{}'`", trial.number, trial.task.key)
+        let reason = shortened(&trial.reason(summary.tune), QUOTE_BYTES_MAX);
+        format!("; trial {}: {reason}; see `runyard logs '{}'`", trial.number, trial.task.key)
     });
     SweepStep::Fail { cause, reason: format!("no trial has a score; {trials}{example}") }
 }
 
 fn describe_best(summary: &SweepSummary<'_>, best: &BestTrialSummary<'_>) -> String {
     let values = shortened(&best.trial.task.label, QUOTE_BYTES_MAX);
-    let (metric, own) = (&summary.tune.metric.name, rounded(best.trial.value.unwrap_or(f64::NAN)));
-    let winner = format!("trial {} is best, with {metric} {own} ({values})", best.trial.number);
+    let metric = &summary.tune.metric.name;
+    let value = rounded(best.trial.value.unwrap_or(f64::NAN));
+    let winner = format!("trial {} is best, with {metric} {value} ({values})", best.trial.number);
+
     let scored = best.confirmations.iter().filter(|run| run.score().is_some()).count();
     let runs = format!("{scored} of {} confirmation runs", summary.tune.confirm);
     match best.confirmed {
@@ -91,10 +96,12 @@ fn describe_best(summary: &SweepSummary<'_>, best: &BestTrialSummary<'_>) -> Str
 /// Counts the trials by status, and says why there are no more if the sweep ended early.
 fn describe_trials(summary: &SweepSummary<'_>) -> String {
     use TrialStatus::{Abandoned, Complete, Failed, Stopped};
-    let counts = [Complete, Stopped, Failed, Abandoned].map(|it| (summary.count(it), it.as_str()));
+    let counts = [Complete, Stopped, Failed, Abandoned]
+        .map(|status| (summary.count(status), status.as_str()));
     let counts = counts.iter().filter(|(count, _)| *count > 0);
     let counts: Vec<_> = counts.map(|(count, status)| format!("{count} {status}")).collect();
-    let end = match &summary.sweep.stop {
+
+    let end_reason = match &summary.sweep.stop {
         Some(stop) => format!("; the sweep was stopped by {}", stop.principal),
         None if summary.is_over_budget() => "; the GPU budget is used up".to_owned(),
         None if summary.sweep.trials_created < summary.sweep.trials => {
@@ -103,7 +110,7 @@ fn describe_trials(summary: &SweepSummary<'_>) -> String {
         None => String::new(),
     };
     format!(
-        "trials: {}{end}",
+        "trials: {}{end_reason}",
         if counts.is_empty() { "none".to_owned() } else { counts.join(", ") }
     )
 }

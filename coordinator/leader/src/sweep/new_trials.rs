@@ -24,67 +24,77 @@ pub(super) fn search(
     store: &dyn SweepStore,
 ) -> Option<SweepStep> {
     let SweepSummary { sweep, tune, .. } = summary;
-    let count = slots.min(affordable(summary)).min(BATCH_MAX);
+    let count = slots.min(affordable_trials(summary)).min(BATCH_MAX);
     if count == 0 || sweep.stop.is_some() {
         return None;
     }
     if !sweep.reruns.is_empty() {
         return Some(SweepStep::Rerun(sweep.reruns.iter().take(count).copied().collect()));
     }
-    let (origin, first) = (sweep.origin.as_ref()?, sweep.trials_created);
-    let count = count.min(sweep.trials.saturating_sub(first) as usize);
+
+    let origin = sweep.origin.as_ref()?;
+    let next_number = sweep.trials_created;
+    let count = count.min(sweep.trials.saturating_sub(next_number) as usize);
     if count == 0 {
         return None;
     }
-    let key = origin.cache_key.filter(|_| !run.no_cache);
+
+    let key = if run.no_cache { None } else { origin.cache_key };
     let remembered = key.map(|key| store.remembered(&key)).unwrap_or_default();
     // A shorter sweep may lack the trials that beat its own, and would then have no winner.
-    let keeps_stops = remembered.iter().take(sweep.trials as usize).any(|it| it.stopped.is_none());
-    let replayed = remembered.into_iter().skip(first as usize).take(count);
-    let mut points: Vec<_> =
-        replayed.map(|trial| (trial.point, trial.stopped.filter(|_| keeps_stops))).collect();
+    let keeps_stops =
+        remembered.iter().take(sweep.trials as usize).any(|trial| trial.stopped.is_none());
+    let replayed = remembered.into_iter().skip(next_number as usize).take(count);
+    let mut points: Vec<_> = replayed
+        .map(|trial| (trial.point, if keeps_stops { trial.stopped } else { None }))
+        .collect();
     if points.is_empty() {
-        let given = origin.first_points.iter().skip(first as usize).take(count);
-        points.extend(given.map(|point| (point.clone(), None)));
+        let first_points = origin.first_points.iter().skip(next_number as usize).take(count);
+        points.extend(first_points.map(|point| (point.clone(), None)));
     }
     if points.is_empty() {
         points.extend(sample(summary, count).into_iter().map(|point| (point, None)));
     }
-    add_trials(points.into_iter().zip(first..).map(|((point, stopped_before), number)| NewTrial {
-        point,
-        seed: trial_seed(tune.seed, number),
-        confirms: None,
-        stopped_before,
+
+    add_trials(points.into_iter().zip(next_number..).map(|((point, stopped_before), number)| {
+        NewTrial { point, seed: trial_seed(tune.seed, number), confirms: None, stopped_before }
     }))
 }
 
 fn sample(summary: &SweepSummary<'_>, count: usize) -> Vec<SearchPoint> {
     let tune = summary.tune;
     let earlier = summary.sweep.origin.iter().flat_map(|origin| &origin.earlier_trials);
-    let mut known: Vec<_> = earlier.map(|trial| earlier_for_sampler(tune, trial)).collect();
-    known.extend(summary.trials.iter().map(|trial| trial.for_sampler(tune)));
-    Sampler::new(tune).suggest(&known, count)
+    let mut history: Vec<_> = earlier.map(|trial| earlier_for_sampler(tune, trial)).collect();
+    history.extend(summary.trials.iter().map(|trial| trial.for_sampler(tune)));
+    Sampler::new(tune).suggest(&history, count)
 }
 
 /// Returns how many more trials may start within the budget. Every open or new trial is expected
 /// to need the mean GPU time of those that have ended.
-fn affordable(summary: &SweepSummary<'_>) -> usize {
+fn affordable_trials(summary: &SweepSummary<'_>) -> usize {
     let Some(budget) = summary.sweep.gpu_time_budget else { return usize::MAX };
-    let times = |open| summary.trials.iter().filter(move |it| it.status.is_open() == open);
-    let ended = || times(false).map(|trial| trial.gpu_ms).filter(|ms| *ms > 0);
-    let mean = ended().sum::<u64>().checked_div(ended().count() as u64).unwrap_or(0);
-    let expected: u64 = times(true).map(|trial| mean.saturating_sub(trial.gpu_ms)).sum();
-    let left = budget.0.saturating_sub(summary.gpu_ms.saturating_add(expected));
-    usize::try_from(left.div_ceil(mean.max(1))).unwrap_or(usize::MAX)
+
+    let open_trials = summary.trials.iter().filter(|trial| trial.status.is_open());
+    let ended_trials = summary.trials.iter().filter(|trial| !trial.status.is_open());
+    let ended_ms = ended_trials.map(|trial| trial.gpu_ms).filter(|ms| *ms > 0);
+    let mean_ms = ended_ms.clone().sum::<u64>().checked_div(ended_ms.count() as u64).unwrap_or(0);
+
+    let expected_ms: u64 = open_trials.map(|trial| mean_ms.saturating_sub(trial.gpu_ms)).sum();
+    let remaining_ms = budget.0.saturating_sub(summary.gpu_ms.saturating_add(expected_ms));
+    usize::try_from(remaining_ms.div_ceil(mean_ms.max(1))).unwrap_or(usize::MAX)
 }
 
 /// Returns the step that opens up to `slots` confirmation runs of the best trial, or `None` if it
 /// has enough.
 pub(super) fn confirm(summary: &SweepSummary<'_>, slots: usize) -> Option<SweepStep> {
     let SweepSummary { sweep, tune, best, .. } = summary;
-    let best = best.as_ref().filter(|_| !sweep.stop.as_ref().is_some_and(|stop| stop.now))?;
-    let counted = best.confirmations.iter().filter(|it| it.task.state != TaskState::Cancelled);
-    let count = (tune.confirm as usize).saturating_sub(counted.count()).min(slots).min(BATCH_MAX);
+    if sweep.stop.as_ref().is_some_and(|stop| stop.now) {
+        return None;
+    }
+
+    let best = best.as_ref()?;
+    let existing = best.confirmations.iter().filter(|run| run.task.state != TaskState::Cancelled);
+    let count = (tune.confirm as usize).saturating_sub(existing.count()).min(slots).min(BATCH_MAX);
     let numbers = (Trial::FIRST_CONFIRMATION + sweep.confirmations_created..).take(count);
     add_trials(numbers.map(|number| NewTrial {
         point: best.trial.task.point(),
@@ -97,9 +107,9 @@ pub(super) fn confirm(summary: &SweepSummary<'_>, slots: usize) -> Option<SweepS
 fn add_trials(trials: impl Iterator<Item = NewTrial>) -> Option<SweepStep> {
     let mut bytes = 0;
     let fits = |trial: &NewTrial| {
-        let has_room = bytes <= BATCH_BYTES_MAX;
+        let is_below_limit = bytes <= BATCH_BYTES_MAX;
         bytes += encode(trial).len();
-        has_room
+        is_below_limit
     };
     let trials: Vec<_> = trials.take_while(fits).collect();
     (!trials.is_empty()).then_some(SweepStep::AddTrials(trials))

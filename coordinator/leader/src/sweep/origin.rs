@@ -21,38 +21,46 @@ pub(super) fn start(
     summary: &SweepSummary<'_>,
     store: &dyn SweepStore,
 ) -> Option<SweepStep> {
-    let (task, tune) = (summary.task, summary.tune);
+    let SweepSummary { task, tune, .. } = *summary;
     let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
-    let (mut origin, mut winners) = (SweepOrigin::default(), Vec::new());
+
+    let mut origin = SweepOrigin::default();
+    let mut winners = Vec::new();
     for entry in &tune.start_with {
-        let (name, named) = match entry {
+        let (name, stage_name) = match entry {
             StartWith::Point(point) => {
                 origin.first_points.push(point.clone());
                 continue;
             }
             StartWith::Sweep { run, stage } => (run, stage.as_ref()),
         };
-        let holder = match state.is_archived(&run.project, name) {
-            true => store.archived(name)?.map_err(|why| format!("`start-with: {name}`: {why}")),
-            false => Ok(state),
+
+        let state_with_run = if state.is_archived(&run.project, name) {
+            store.archived(name)?.map_err(|reason| format!("`start-with: {name}`: {reason}"))
+        } else {
+            Ok(state)
         };
-        match holder.and_then(|it| earlier_sweep(it, &run.project, stage, (name, named))) {
+        match state_with_run
+            .and_then(|state| earlier_sweep(state, &run.project, stage, (name, stage_name)))
+        {
             Ok(earlier) => winners.extend(import(tune, &earlier, &mut origin.earlier_trials)),
             Err(reason) => return Some(SweepStep::Fail { cause: Cause::Failure, reason }),
         }
     }
+
     // Only a sweep's own trials have outputs and can win, so it runs the earlier winners again.
     for point in winners {
         if !origin.first_points.contains(&point) {
             origin.first_points.push(point);
         }
     }
+
     thin_out(&mut origin.earlier_trials);
     origin.cache_key = cache_key(state, run, stage, task, &origin, store);
     Some(SweepStep::Start(origin))
 }
 
-/// Finds the sweep that the sweep `stage` starts with: the stage `named` of the run `name`.
+/// Finds the sweep that the sweep `stage` starts with: the stage `stage_name` of the run `name`.
 ///
 /// # Errors
 /// Fails with a remedy if there is no such sweep in `state`, or if it has another metric.
@@ -60,34 +68,39 @@ pub fn earlier_sweep<'a>(
     state: &'a State,
     project: &ProjectName,
     stage: &Stage,
-    (name, named): (&RunName, Option<&StageName>),
+    (name, stage_name): (&RunName, Option<&StageName>),
 ) -> Result<SweepSummary<'a>, String> {
-    let fault = |why: String| format!("`start-with: {name}`: {why}");
+    let with_context = |reason: String| format!("`start-with: {name}`: {reason}");
     let run = state.run(project, name).ok_or_else(|| {
-        fault(format!("project {project} has no such run; list its runs with `runyard ps -a`"))
+        with_context(format!(
+            "project {project} has no such run; list its runs with `runyard ps -a`"
+        ))
     })?;
+
     let sweeps = run.pipeline.stages.iter().filter(|stage| stage.tune.is_some());
     let sweeps: Vec<&StageName> = sweeps.map(|stage| &stage.name).collect();
-    let chosen = match (named, sweeps.as_slice()) {
-        (None, [only]) => *only,
-        _ => named.unwrap_or(&stage.name),
+    let chosen = match (stage_name, sweeps.as_slice()) {
+        (None, [only_sweep]) => *only_sweep,
+        _ => stage_name.unwrap_or(&stage.name),
     };
     let earlier = summarize_sweep(state, run, chosen, state.clock.wall).ok_or_else(|| {
-        let known: Vec<_> = sweeps.iter().map(|stage| format!("{name}/{stage}")).collect();
-        fault(match known.is_empty() {
-            true => "that run has no stage with `tune:`; name a run that has one".to_owned(),
-            false => format!("that run has no sweep `{chosen}`; name one of {}", known.join(", ")),
+        let choices: Vec<_> = sweeps.iter().map(|stage| format!("{name}/{stage}")).collect();
+        with_context(if choices.is_empty() {
+            "that run has no stage with `tune:`; name a run that has one".to_owned()
+        } else {
+            format!("that run has no sweep `{chosen}`; name one of {}", choices.join(", "))
         })
     })?;
-    let theirs = &earlier.tune.metric;
-    match stage.tune.as_ref().map(|tune| &tune.metric).filter(|ours| *ours != theirs) {
+
+    let earlier_metric = &earlier.tune.metric;
+    match stage.tune.as_ref().map(|tune| &tune.metric).filter(|metric| *metric != earlier_metric) {
         None => Ok(earlier),
-        Some(ours) => Err(fault(format!(
+        Some(metric) => Err(with_context(format!(
             "that sweep's metric is `{}`{}, so its scores do not rank trials by `{}`; use the same \
              `metric`, or list its best values as a point",
-            theirs.name,
-            if theirs.goal == ours.goal { "" } else { " with the opposite goal" },
-            ours.name
+            earlier_metric.name,
+            if earlier_metric.goal == metric.goal { "" } else { " with the opposite goal" },
+            metric.name
         ))),
     }
 }
@@ -97,22 +110,24 @@ pub fn earlier_sweep<'a>(
 fn import(
     tune: &Tune,
     earlier: &SweepSummary<'_>,
-    into: &mut Vec<EarlierTrial>,
+    imported: &mut Vec<EarlierTrial>,
 ) -> Option<SearchPoint> {
     let has_result = |trial: &&TrialSummary<'_>| {
         matches!(trial.status, TrialStatus::Complete | TrialStatus::Stopped | TrialStatus::Failed)
     };
-    let own = earlier.ranked().into_iter().filter(has_result).filter_map(|trial| {
+    let results = earlier.ranked().into_iter().filter(has_result).filter_map(|trial| {
         let value = trial.value.filter(|value| value.is_finite());
         let point = tune.adopt(&trial.task.point())?;
         Some(EarlierTrial { point, value, stopped_at: trial.stopped_at() })
     });
-    let own: Vec<_> = own.collect();
-    let best = own.first().filter(|trial| trial.value.is_some() && trial.stopped_at.is_none());
+    let results: Vec<_> = results.collect();
+    let best = results.first().filter(|trial| trial.value.is_some() && trial.stopped_at.is_none());
     let best = best.map(|trial| trial.point.clone());
+
     let inherited = earlier.sweep.origin.iter().flat_map(|origin| &origin.earlier_trials);
-    let adopt = |it: &EarlierTrial| Some(EarlierTrial { point: tune.adopt(&it.point)?, ..*it });
-    into.extend(own.into_iter().chain(inherited.filter_map(adopt)));
+    let adopt =
+        |trial: &EarlierTrial| Some(EarlierTrial { point: tune.adopt(&trial.point)?, ..*trial });
+    imported.extend(results.into_iter().chain(inherited.filter_map(adopt)));
     best
 }
 

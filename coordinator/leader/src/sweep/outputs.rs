@@ -26,8 +26,10 @@ pub(crate) fn top(
     output: Option<&Name>,
 ) -> Result<Vec<(String, Digest)>, String> {
     let summary = summarize_sweep(state, run, stage, state.clock.wall);
-    let summary = summary.filter(|it| it.sweep.best.is_some()).ok_or_else(|| no_result(stage))?;
+    let summary =
+        summary.filter(|summary| summary.sweep.best.is_some()).ok_or_else(|| no_result(stage))?;
     let complete = summary.ranked().into_iter().filter(|trial| trial.score().is_some());
+
     let mut parts = Vec::new();
     for (trial, rank) in complete.zip(1..=count) {
         match output {
@@ -42,8 +44,8 @@ pub(crate) fn top(
 }
 
 fn root(trial: &Task, output: &Name) -> Result<Digest, String> {
-    let found = trial.result.outputs.get(output.as_str()).map(|found| found.root);
-    found.ok_or_else(|| format!("{} did not produce output `{output}`", trial.key))
+    let root = trial.result.outputs.get(output.as_str()).map(|output| output.root);
+    root.ok_or_else(|| format!("{} did not produce output `{output}`", trial.key))
 }
 
 fn no_result(stage: &StageName) -> String {

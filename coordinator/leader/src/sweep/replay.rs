@@ -33,30 +33,36 @@ pub(super) fn cache_key(
     origin: &SweepOrigin,
     store: &dyn SweepStore,
 ) -> Option<Digest> {
-    let tune = stage.tune.as_deref().filter(|_| stage.cache)?;
-    if task.inputs.iter().any(|it| matches!(it.source, ResolvedSource::Mount { found: None, .. })) {
+    let tune = stage.tune.as_deref()?;
+    let mut sources = task.inputs.iter().map(|input| &input.source);
+    if !stage.cache
+        || sources.any(|source| matches!(source, ResolvedSource::Mount { found: None, .. }))
+    {
         return None;
     }
+
     let code = store.code_files(run, stage)?;
     // The sweep task has no hyperparameter values, so the templates and `args:` count too.
     let env = TaskEnv { state, run, stage, task }.variables().ok()?;
-    let work = content_key::components(run, stage, task, &task.inputs, &env, &code).key();
+    let stage_key = content_key::components(run, stage, task, &task.inputs, &env, &code).key();
     let search = (tune.method, &tune.parameters, tune.seed, &tune.metric, tune.early_stop);
-    Some(Digest::of(&encode(&("sweep", work, &stage.env, stage.args, search, origin))))
+    Some(Digest::of(&encode(&("sweep", stage_key, &stage.env, stage.args, search, origin))))
 }
 
 /// Returns a finished run as it is submitted again: each sweep keeps its extensions, and one that
 /// succeeded ends after the same trials, so that later stages get the same winner.
 pub fn with_final_limits(state: &State, run: &Run) -> Run {
-    let mut again = run.clone();
-    for stage in &mut Arc::make_mut(&mut again.pipeline).stages {
-        let first = state.stage_tasks(&run.project, &run.name, &stage.name).next();
-        if let Some((tune, sweep)) = stage.tune.as_mut().zip(first.and_then(|task| task.sweep())) {
+    let mut resubmitted = run.clone();
+    for stage in &mut Arc::make_mut(&mut resubmitted.pipeline).stages {
+        let sweep_task = state.stage_tasks(&run.project, &run.name, &stage.name).next();
+        if let Some((tune, sweep)) =
+            stage.tune.as_mut().zip(sweep_task.and_then(|task| task.sweep()))
+        {
             tune.trials = if sweep.best.is_some() { sweep.trials_created } else { sweep.trials };
             tune.gpu_time_budget = sweep.gpu_time_budget;
         }
     }
-    again
+    resubmitted
 }
 
 /// Returns the cache key and the trials of a sweep that has succeeded, or `None` if other sweeps
@@ -65,14 +71,18 @@ pub fn trials_to_remember(state: &State, task: &Task) -> Option<(Digest, Vec<Rem
     let key = task.sweep()?.origin.as_ref()?.cache_key?;
     // A fork controls more than the key covers.
     let (run, _) = state.tune_of(task).filter(|(run, _)| !run.policy.is_fork())?;
+
     let tasks = state.stage_tasks(&run.project, &run.name, task.stage.as_ref()?);
     let trials = tasks.filter_map(|task| Some((task, task.trial()?)));
-    let remembered = trials.filter(|(_, trial)| trial.confirms.is_none()).map(|(own, trial)| {
-        let step = trial.stopped_at.filter(|_| own.is_stopped_early());
-        // A trial that read a mount after it changed says nothing about this key.
-        let step = step.filter(|_| own.cached || own.inputs == task.inputs);
-        let passed = |step| trial.rungs.range(..=step).map(|(at, value)| (*at, *value)).collect();
-        RememberedTrial { point: own.point(), stopped: step.map(passed) }
-    });
+    let remembered =
+        trials.filter(|(_, trial)| trial.confirms.is_none()).map(|(trial_task, trial)| {
+            // A trial that read a mount after it changed says nothing about this key.
+            let matches_key = trial_task.cached || trial_task.inputs == task.inputs;
+            let step =
+                if trial_task.is_stopped_early() && matches_key { trial.stopped_at } else { None };
+            let values_up_to =
+                |step| trial.rungs.range(..=step).map(|(rung, value)| (*rung, *value)).collect();
+            RememberedTrial { point: trial_task.point(), stopped: step.map(values_up_to) }
+        });
     Some((key, remembered.collect()))
 }

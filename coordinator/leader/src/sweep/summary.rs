@@ -61,33 +61,38 @@ pub fn summarize_sweep<'a>(
     let mut trials: Vec<_> = tasks.filter_map(|task| TrialSummary::of(task, tune, now)).collect();
     let gpu_ms = trials.iter().map(|trial| trial.gpu_ms).sum();
     let run_ms = trials.iter().map(|trial| trial.run_ms).sum();
+
     let mut confirmations =
-        trials.split_off(trials.partition_point(|it| it.number < Trial::FIRST_CONFIRMATION));
+        trials.split_off(trials.partition_point(|trial| trial.number < Trial::FIRST_CONFIRMATION));
     let scored = trials.iter().filter_map(|trial| Some((trial, tune.metric.loss(trial.score()?))));
-    let best = scored.min_by(|one, other| one.1.total_cmp(&other.1)).map(|(trial, _)| {
+    let best = scored.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(trial, _)| {
         // An extended sweep may also have confirmed an earlier winner.
-        confirmations.retain(|it| it.task.trial().and_then(|it| it.confirms) == Some(trial.number));
+        confirmations.retain(|confirmation| {
+            confirmation.task.trial().and_then(|role| role.confirms) == Some(trial.number)
+        });
         let scores: Vec<f64> = confirmations.iter().filter_map(TrialSummary::score).collect();
         BestTrialSummary { trial: *trial, confirmations, confirmed: confirmed_score(&scores) }
     });
+
     Some(SweepSummary {
         task,
         tune,
         sweep: task.sweep()?,
         gpu_ms,
-        gpu_ms_saved: saved(&trials, |trial| trial.gpu_ms),
+        gpu_ms_saved: time_saved(&trials, |trial| trial.gpu_ms),
         run_ms,
-        run_ms_saved: saved(&trials, |trial| trial.run_ms),
+        run_ms_saved: time_saved(&trials, |trial| trial.run_ms),
         trials,
         best,
     })
 }
 
-fn saved(trials: &[TrialSummary<'_>], time: fn(&TrialSummary<'_>) -> u64) -> u64 {
-    let ran = |status| trials.iter().filter(move |it| it.status == status && !it.task.cached);
-    let complete = || ran(TrialStatus::Complete).map(time);
+fn time_saved(trials: &[TrialSummary<'_>], time: fn(&TrialSummary<'_>) -> u64) -> u64 {
+    let executed =
+        |status| trials.iter().filter(move |trial| trial.status == status && !trial.task.cached);
+    let complete = || executed(TrialStatus::Complete).map(time);
     let mean = complete().sum::<u64>().checked_div(complete().count() as u64).unwrap_or(0);
-    ran(TrialStatus::Stopped).map(|trial| mean.saturating_sub(time(trial))).sum()
+    executed(TrialStatus::Stopped).map(|trial| mean.saturating_sub(time(trial))).sum()
 }
 
 impl<'a> SweepSummary<'a> {
@@ -95,22 +100,26 @@ impl<'a> SweepSummary<'a> {
     /// last value, then the others by number.
     pub fn ranked(&self) -> Vec<&TrialSummary<'a>> {
         let key = |trial: &TrialSummary<'_>| {
-            let loss = trial.value.filter(|it| it.is_finite()).map(|it| self.tune.metric.loss(it));
+            let loss = trial
+                .value
+                .filter(|value| value.is_finite())
+                .map(|value| self.tune.metric.loss(value));
             match (trial.status, trial.stopped_at()) {
                 (TrialStatus::Complete, _) => ((0, 0), loss.unwrap_or(f64::INFINITY)),
                 (_, Some(step)) => ((1, u64::MAX - step), loss.unwrap_or(f64::INFINITY)),
                 (status, None) => ((2, u64::from(!status.is_open())), 0.0),
             }
         };
+
         let mut ranked: Vec<_> = self.trials.iter().map(|trial| (key(trial), trial)).collect();
-        ranked.sort_by(|(one, _), (other, _)| one.0.cmp(&other.0).then(one.1.total_cmp(&other.1)));
+        ranked.sort_by(|(a, _), (b, _)| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
         ranked.into_iter().map(|(_, trial)| trial).collect()
     }
 
     /// Returns each hyperparameter's share of the explained variance, largest first. Empty if there
     /// are too few trials to tell.
     pub fn importance(&self) -> Vec<(Name, f64)> {
-        let trials: Vec<_> = self.trials.iter().map(|it| it.for_sampler(self.tune)).collect();
+        let trials: Vec<_> = self.trials.iter().map(|trial| trial.for_sampler(self.tune)).collect();
         importance(self.tune, &trials)
     }
 

@@ -66,7 +66,8 @@ impl<'a> TrialSummary<'a> {
             (_, Some(step)) => trial.rungs.get(&step).copied(),
             (_, None) => trial.rungs.values().next_back().copied(),
         };
-        let has_started = task.attempts.last().is_some_and(|it| it.started_at.is_some());
+
+        let has_started = task.attempts.last().is_some_and(|attempt| attempt.started_at.is_some());
         let status = match task.state {
             TaskState::Active if has_started => TrialStatus::Running,
             TaskState::Waiting | TaskState::Queued | TaskState::Active => TrialStatus::Pending,
@@ -76,27 +77,29 @@ impl<'a> TrialSummary<'a> {
             TaskState::Cancelled if task.is_stopped_early() => TrialStatus::Stopped,
             TaskState::Cancelled | TaskState::Error | TaskState::Skipped => TrialStatus::Abandoned,
         };
+
         let attempts = || task.attempts.iter();
-        let ran =
-            attempts().filter_map(|it| Some(it.ended_at.unwrap_or(now).since(it.started_at?).0));
+        let durations_ms = attempts().filter_map(|attempt| {
+            Some(attempt.ended_at.unwrap_or(now).since(attempt.started_at?).0)
+        });
         Some(Self {
             task,
             number: task.key.index?,
             status,
             value,
             gpu_ms: attempts().map(|attempt| attempt.spent(now).device_ms).sum(),
-            run_ms: ran.sum(),
+            run_ms: durations_ms.sum(),
         })
     }
 
     /// Returns the score of a complete trial.
     pub fn score(&self) -> Option<f64> {
-        self.value.filter(|_| self.status == TrialStatus::Complete)
+        if self.status == TrialStatus::Complete { self.value } else { None }
     }
 
     /// Returns the step at which the trial was stopped early, if it was.
     pub fn stopped_at(&self) -> Option<u64> {
-        self.task.trial()?.stopped_at.filter(|_| self.status == TrialStatus::Stopped)
+        if self.status == TrialStatus::Stopped { self.task.trial()?.stopped_at } else { None }
     }
 
     /// Describes why the trial has no score. Usually empty for a complete or open one.

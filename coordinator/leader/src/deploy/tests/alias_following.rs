@@ -9,7 +9,7 @@ use runyard_state::{AdvanceRevision, Deploy, Rollback, SetAlias, check_invariant
 use runyard_types::ModelName;
 
 use super::*;
-use crate::deploy::follow;
+use crate::deploy::follow_alias;
 
 const VERSIONS: u32 = 3;
 /// Simulated time between commands.
@@ -151,7 +151,7 @@ impl DeployFixture {
     /// Runs one round: the gateways report, and the leader applies the commands that are due.
     fn pass(&mut self) {
         let deployment = self.now();
-        let mut commands = Vec::from_iter(follow(&self.state, &deployment));
+        let mut commands = Vec::from_iter(follow_alias(&self.state, &deployment));
         for revision in deployment.revisions.iter().filter(|r| r.state.wants_replicas()) {
             let version = revision.spec.model_version;
             let is_starting = revision.state == RevisionState::Starting;
@@ -165,7 +165,7 @@ impl DeployFixture {
             say(&self.live, &deployment, report);
             commands.extend(self.make_room(&deployment, revision).or_else(|| {
                 let now = self.state.clock.elapsed.0;
-                judge(&self.live, now, &self.state, &deployment, revision).0
+                next_command(&self.live, now, &self.state, &deployment, revision).0
             }));
         }
         // Advance the clock even if nothing is due.
@@ -265,6 +265,6 @@ fn a44_gateway_report_from_before_restore_does_not_apply_to_new_revision() {
     let deployment = play.now();
     let new = deployment.rolling().expect("it starts");
     let now = play.state.clock.elapsed.0;
-    let due = judge(&play.live, now, &play.state, &deployment, new).0;
+    let due = next_command(&play.live, now, &play.state, &deployment, new).0;
     assert!(due.is_none(), "nobody has said anything of it: {due:?}");
 }

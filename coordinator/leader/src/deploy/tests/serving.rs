@@ -37,7 +37,7 @@ fn canary_grows_for_its_next_step_before_it_takes_it() {
     say(&live, &deployment, RevisionReport { concurrency: 10, ready_replicas: 1, ..said(2) });
     assert_eq!(replicas(&live, &deployment), [5, 5]);
     let after_hold =
-        || judge(&live, 6_000, &state(&deployment), &deployment, &deployment.revisions[1]).0;
+        || next_command(&live, 6_000, &state(&deployment), &deployment, &deployment.revisions[1]).0;
     assert_eq!(after_hold(), None);
     say(&live, &deployment, RevisionReport { concurrency: 10, ready_replicas: 5, ..said(2) });
     assert!(after_hold().is_some());
