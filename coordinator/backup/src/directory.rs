@@ -42,7 +42,7 @@ impl ListedBackup {
 
     /// Returns a sort key, `(generation, log index)`, that orders a cluster's backups independently
     /// of clocks.
-    fn order(&self) -> Option<(u64, u64)> {
+    fn sort_key(&self) -> Option<(u64, u64)> {
         self.summary.as_ref().ok().map(|summary| (summary.generation, summary.index))
     }
 }
@@ -74,22 +74,28 @@ pub(crate) fn scheduled_backups(store: &BlobStore) -> BackupDir {
 /// # Errors
 /// Fails if the directory or the bucket cannot be read.
 pub fn resolve_backup_dir(dir: &Path) -> Result<BackupDir, BackupError> {
-    let given = parse_location(dir)?;
-    let mut stores = vec![given.clone()];
-    if let Some(dir) = given.folder() {
+    let location = parse_location(dir)?;
+    let mut stores = vec![location.clone()];
+    if let Some(dir) = location.folder() {
         fs_err::read_dir(dir).map_err(BackupError::io(dir))?;
         // If the data directory's blob store setting is unreadable, look in the data directory
         // itself.
         stores.extend(remembered(dir).ok().flatten());
         stores.push(BlobLocation::Folder(store_dir(dir)));
     }
+
     for store in &stores {
-        let found = BackupDir::new(&StoreFiles::from_environment(store)?, FOLDER);
-        if if found.is_local() { found.path().is_dir() } else { !found.names()?.is_empty() } {
-            return Ok(found);
+        let candidate = BackupDir::new(&StoreFiles::from_environment(store)?, FOLDER);
+        let exists = if candidate.is_local() {
+            candidate.path().is_dir()
+        } else {
+            !candidate.names()?.is_empty()
+        };
+        if exists {
+            return Ok(candidate);
         }
     }
-    Ok(BackupDir::new(&StoreFiles::from_environment(&given)?, ""))
+    Ok(BackupDir::new(&StoreFiles::from_environment(&location)?, ""))
 }
 
 /// Lists the scheduled backups in `store`, like [`list`].
@@ -103,15 +109,16 @@ pub fn list_in_store(store: &BlobStore) -> Result<Vec<ListedBackup>, BackupError
 /// # Errors
 /// Fails if the directory cannot be read, or a request to the bucket fails.
 pub fn list(dir: &BackupDir) -> Result<Vec<ListedBackup>, BackupError> {
-    let mut all = Vec::new();
+    let mut backups = Vec::new();
     for (name, bytes) in dir.names()? {
         match dir.inspect(&name) {
             Err(unreachable @ BackupError::Blobs(_)) => return Err(unreachable),
-            summary => all.push(ListedBackup { path: dir.path().join(name), bytes, summary }),
+            summary => backups.push(ListedBackup { path: dir.path().join(name), bytes, summary }),
         }
     }
-    all.sort_by_key(|one| std::cmp::Reverse(one.order()));
-    Ok(all)
+
+    backups.sort_by_key(|backup| std::cmp::Reverse(backup.sort_key()));
+    Ok(backups)
 }
 
 /// Returns the file name of the backup scheduled for `due`. The name includes the generation, so
@@ -121,8 +128,8 @@ fn name(due: TimestampMs, generation: u64) -> String {
     format!("{due}-{generation}{SUFFIX}")
 }
 
-/// Returns whether the file name has the format of [`name`]. Other files are never pruned.
-fn is_own(name: &str) -> bool {
+/// Returns whether the file is named like a scheduled backup. Other files are never pruned.
+fn is_scheduled_name(name: &str) -> bool {
     let parts = name.strip_suffix(SUFFIX).and_then(|name| name.split_once("Z-"));
     let are_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     parts.is_some_and(|(due, generation)| {
@@ -141,22 +148,25 @@ fn is_own(name: &str) -> bool {
 /// file.
 pub fn create_scheduled(
     store: &BlobStore,
-    group: &ClusterIdentity,
+    identity: &ClusterIdentity,
     view: &StateView,
     due: TimestampMs,
 ) -> io::Result<CompletedBackup> {
     // Check that the store is mounted. Otherwise the backup would end up on a local disk, where it
     // would not be found.
     store.reach().map_err(io::Error::other)?;
-    let (dir, file) = (scheduled_backups(store), name(due, group.generation));
+
+    let dir = scheduled_backups(store);
+    let file = name(due, identity.generation);
     let summary = match dir.verify(&file) {
         Ok(summary) => summary,
         Err(_) => {
             dir.remove_unfinished(|_| true)?;
-            dir.create(&file, |out| write(store, group, view, 0, out))?;
+            dir.create(&file, |out| write(store, identity, view, 0, out))?;
             dir.verify(&file).map_err(io::Error::other)?
         }
     };
+
     let bytes = dir.size(&file).map_err(io::Error::other)?;
     let saved = TimestampMs(summary.saved_ms.saturating_sub(summary.age_ms));
     Ok(CompletedBackup { due, saved, file, bytes })
@@ -164,13 +174,17 @@ pub fn create_scheduled(
 
 /// Removes old scheduled backups, retaining `keep` of them. Backups of earlier generations are
 /// never removed, because the cluster may have been restored from the wrong backup.
-pub fn prune(store: &BlobStore, group: &ClusterIdentity, keep: u32) -> Result<(), BackupError> {
-    let (dir, mut own) = (scheduled_backups(store), list_in_store(store)?);
+pub fn prune(store: &BlobStore, identity: &ClusterIdentity, keep: u32) -> Result<(), BackupError> {
+    let dir = scheduled_backups(store);
+    let mut backups = list_in_store(store)?;
     // Keep unreadable files: the error may be transient.
-    let is_of_now = |one: &ListedBackup| one.order().is_some_and(|at| at.0 == group.generation);
-    own.retain(|one| is_own(one.name()) && is_of_now(one));
-    let old = backups_to_prune(&own, keep, |one| dir.verify(one.name()).is_ok());
-    old.iter().try_for_each(|old| dir.remove(old.name()))
+    let is_current_generation = |backup: &ListedBackup| {
+        backup.sort_key().is_some_and(|(generation, _)| generation == identity.generation)
+    };
+    backups.retain(|backup| is_scheduled_name(backup.name()) && is_current_generation(backup));
+
+    let expired = backups_to_prune(&backups, keep, |backup| dir.verify(backup.name()).is_ok());
+    expired.iter().try_for_each(|backup| dir.remove(backup.name()))
 }
 
 #[cfg(test)]

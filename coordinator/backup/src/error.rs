@@ -18,10 +18,10 @@ pub enum BackupError {
     },
     #[error("{} is not a Runyard backup", path.display())]
     Foreign { path: PathBuf },
-    #[error("{} has format {found}, but runyard {} supports only formats up to {known}", path.display(), env!("CARGO_PKG_VERSION"))]
-    Newer { path: PathBuf, found: u32, known: u32 },
-    #[error("{} is corrupt at byte {offset}: {what}", path.display())]
-    Damaged { path: PathBuf, offset: u64, what: String },
+    #[error("{} has format {found}, but runyard {} supports only formats up to {supported}", path.display(), env!("CARGO_PKG_VERSION"))]
+    Newer { path: PathBuf, found: u32, supported: u32 },
+    #[error("{} is corrupt at byte {offset}: {reason}", path.display())]
+    Damaged { path: PathBuf, offset: u64, reason: String },
     /// The checksums match, but authentication failed: the file was modified after a coordinator
     /// wrote it.
     #[error("{} was modified after it was written: authentication with the cluster's sealing key failed", path.display())]
@@ -35,10 +35,10 @@ pub enum BackupError {
     #[error("{} does not contain a sealing key: expected a line of 64 hexadecimal digits, plus one line for \
          each previous key", path.display())]
     NoKey { path: PathBuf },
-    #[error("{} contains sealing key {found}, but the backup requires key {wanted}", path.display())]
-    OtherKey { path: PathBuf, found: String, wanted: String },
-    #[error("cannot use the state in {}: {what}", path.display())]
-    State { path: PathBuf, what: String },
+    #[error("{} contains sealing key {found}, but the backup requires key {required}", path.display())]
+    OtherKey { path: PathBuf, found: String, required: String },
+    #[error("cannot use the state in {}: {reason}", path.display())]
+    State { path: PathBuf, reason: String },
     #[error("failed to read the blob store")]
     Blobs(#[from] StoreError),
     #[error("{} has no blob store", dir.display())]

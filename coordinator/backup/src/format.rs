@@ -32,37 +32,38 @@ pub(crate) struct BackupWriter<W> {
 
 impl<W: Write> BackupWriter<W> {
     pub(crate) fn begin(out: W, header: &BackupHeader) -> io::Result<Self> {
-        let (digest, part) = (blake3::Hasher::new(), Vec::with_capacity(PART_BYTES));
-        let mut writer = Self { out, crc: 0, digest, part };
+        let part = Vec::with_capacity(PART_BYTES);
+        let mut writer = Self { out, crc: 0, digest: blake3::Hasher::new(), part };
+
         let start = [MAGIC.as_slice(), &FORMAT.to_le_bytes()].concat();
         writer.digest.update(&start);
         writer.out.write_all(&start)?;
-        writer.put(&serde_json::to_vec(header)?)?;
+        writer.write_part(&serde_json::to_vec(header)?)?;
         Ok(writer)
     }
 
-    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn write_part(&mut self, bytes: &[u8]) -> io::Result<()> {
         let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         self.crc = crc32c::crc32c_append(self.crc, bytes);
         // Write the part in a single call, because the receiver may send each write as it arrives.
-        let (length, crc) = (length.to_le_bytes(), self.crc.to_le_bytes());
-        let part = [length.as_slice(), crc.as_slice(), bytes].concat();
+        let part =
+            [length.to_le_bytes().as_slice(), self.crc.to_le_bytes().as_slice(), bytes].concat();
         self.digest.update(&part);
         self.out.write_all(&part)
     }
 
-    fn put_part(&mut self) -> io::Result<()> {
+    fn flush_part(&mut self) -> io::Result<()> {
         let part = std::mem::take(&mut self.part);
-        let done = if part.is_empty() { Ok(()) } else { self.put(&part) };
+        let result = if part.is_empty() { Ok(()) } else { self.write_part(&part) };
         self.part = part;
         self.part.clear();
-        done
+        result
     }
 
     /// Finishes the file with the digest and its MAC under `key`.
     pub(crate) fn finish(mut self, key: &EncryptionKey) -> io::Result<()> {
-        self.put_part()?;
-        self.put(&[])?;
+        self.flush_part()?;
+        self.write_part(&[])?;
         let digest = self.digest.finalize();
         self.out.write_all(&[*digest.as_bytes(), *key.compute_mac(&digest).as_bytes()].concat())?;
         self.out.flush()
@@ -74,7 +75,7 @@ impl<W: Write> Write for BackupWriter<W> {
         let taken = bytes.len().min(PART_BYTES - self.part.len());
         self.part.extend_from_slice(&bytes[..taken]);
         if self.part.len() == PART_BYTES {
-            self.put_part()?;
+            self.flush_part()?;
         }
         Ok(taken)
     }
@@ -87,8 +88,8 @@ impl<W: Write> Write for BackupWriter<W> {
 /// Reads a backup part by part.
 pub(crate) struct BackupReader {
     pub(crate) path: PathBuf,
-    from: Box<dyn Read>,
-    at: u64,
+    source: Box<dyn Read>,
+    offset: u64,
     crc: u32,
     digest: blake3::Hasher,
 }
@@ -96,14 +97,14 @@ pub(crate) struct BackupReader {
 /// The digest and MAC at the end of an intact backup.
 pub(crate) struct BackupTrailer {
     digest: blake3::Hash,
-    seal: blake3::Hash,
+    mac: blake3::Hash,
 }
 
 impl BackupTrailer {
     /// Verifies the MAC: returns whether a holder of `key` wrote exactly this file.
     pub(crate) fn verify_backup_mac(&self, key: &EncryptionKey) -> bool {
         // Comparison of `blake3::Hash` values is constant-time.
-        key.compute_mac(&self.digest) == self.seal
+        key.compute_mac(&self.digest) == self.mac
     }
 }
 
@@ -116,69 +117,84 @@ pub(crate) enum BackupPart {
 impl BackupReader {
     pub(crate) fn open(path: &Path) -> Result<(BackupHeader, Self), BackupError> {
         let file = fs_err::File::open(path).map_err(BackupError::io(path))?;
-        Self::over(path, Box::new(BufReader::with_capacity(64 << 10, file)))
+        Self::from_reader(path, Box::new(BufReader::with_capacity(64 << 10, file)))
     }
 
-    /// Reads a backup from `from`. `path` is for error messages.
-    pub(crate) fn over(
+    /// Reads a backup from `source`. `path` is for error messages.
+    pub(crate) fn from_reader(
         path: &Path,
-        from: Box<dyn Read>,
+        source: Box<dyn Read>,
     ) -> Result<(BackupHeader, Self), BackupError> {
-        let mut reader =
-            Self { path: path.to_owned(), from, at: 0, crc: 0, digest: blake3::Hasher::new() };
-        let foreign = || BackupError::Foreign { path: path.to_owned() };
+        let mut reader = Self {
+            path: path.to_owned(),
+            source,
+            offset: 0,
+            crc: 0,
+            digest: blake3::Hasher::new(),
+        };
+
+        let not_a_backup = || BackupError::Foreign { path: path.to_owned() };
         let mut magic = [0; 8];
-        match reader.from.read_exact(&mut magic) {
+        match reader.source.read_exact(&mut magic) {
             Ok(()) if magic == *MAGIC => {}
-            Ok(()) => return Err(foreign()),
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(foreign()),
+            Ok(()) => return Err(not_a_backup()),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                return Err(not_a_backup());
+            }
             Err(error) => return Err(BackupError::io(path)(error)),
         }
         reader.digest.update(&magic);
-        reader.at = magic.len() as u64;
-        let format = u32::from_le_bytes(reader.take_array()?);
+        reader.offset = magic.len() as u64;
+
+        let format = u32::from_le_bytes(reader.read_array()?);
         if format != FORMAT {
-            return Err(BackupError::Newer { path: path.to_owned(), found: format, known: FORMAT });
+            return Err(BackupError::Newer {
+                path: path.to_owned(),
+                found: format,
+                supported: FORMAT,
+            });
         }
-        let at = reader.at;
-        let header = serde_json::from_slice(&reader.part()?)
-            .map_err(|error| reader.damaged(at, format!("invalid header ({error})")))?;
+
+        let offset = reader.offset;
+        let header = serde_json::from_slice(&reader.read_part()?)
+            .map_err(|error| reader.damaged(offset, format!("invalid header ({error})")))?;
         Ok((header, reader))
     }
 
-    fn damaged(&self, offset: u64, what: impl Into<String>) -> BackupError {
-        BackupError::Damaged { path: self.path.clone(), offset, what: what.into() }
+    fn damaged(&self, offset: u64, reason: impl Into<String>) -> BackupError {
+        BackupError::Damaged { path: self.path.clone(), offset, reason: reason.into() }
     }
 
-    fn take(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
-        self.from.read_exact(bytes).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => self.damaged(self.at, "unexpected end of file"),
+    fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
+        self.source.read_exact(bytes).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => self.damaged(self.offset, "unexpected end of file"),
             _ => BackupError::io(&self.path)(error),
         })?;
         self.digest.update(bytes);
-        self.at += bytes.len() as u64;
+        self.offset += bytes.len() as u64;
         Ok(())
     }
 
-    fn take_array<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {
         let mut bytes = [0; N];
-        self.take(&mut bytes)?;
+        self.read_exact(&mut bytes)?;
         Ok(bytes)
     }
 
-    fn part(&mut self) -> Result<Vec<u8>, BackupError> {
-        let at = self.at;
-        let length = u32::from_le_bytes(self.take_array()?) as usize;
-        let crc = u32::from_le_bytes(self.take_array()?);
+    fn read_part(&mut self) -> Result<Vec<u8>, BackupError> {
+        let offset = self.offset;
+        let length = u32::from_le_bytes(self.read_array()?) as usize;
+        let crc = u32::from_le_bytes(self.read_array()?);
         if length > PART_BYTES_MAX {
-            return Err(self.damaged(at, "invalid part length"));
+            return Err(self.damaged(offset, "invalid part length"));
         }
+
         let mut bytes = vec![0; length];
-        self.take(&mut bytes)?;
+        self.read_exact(&mut bytes)?;
         self.crc = crc32c::crc32c_append(self.crc, &bytes);
         if crc != self.crc {
-            let what = format!("checksum mismatch in a part of {length} bytes");
-            return Err(self.damaged(at, what));
+            let reason = format!("checksum mismatch in a part of {length} bytes");
+            return Err(self.damaged(offset, reason));
         }
         Ok(bytes)
     }
@@ -190,20 +206,24 @@ impl BackupReader {
     }
 
     pub(crate) fn next(&mut self) -> Result<BackupPart, BackupError> {
-        let part = self.part()?;
+        let part = self.read_part()?;
         if !part.is_empty() {
             return Ok(BackupPart::State(part));
         }
-        let (at, digest) = (self.at, self.digest.finalize());
-        let (said, seal) = (self.take_array::<32>()?, self.take_array::<32>()?);
-        if digest != said {
-            return Err(self.damaged(at, "the digest does not match the contents"));
+
+        let offset = self.offset;
+        let digest = self.digest.finalize();
+        let stored_digest = self.read_array::<32>()?;
+        let mac = self.read_array::<32>()?;
+        if digest != stored_digest {
+            return Err(self.damaged(offset, "the digest does not match the contents"));
         }
-        let more = self.from.read(&mut [0]).map_err(BackupError::io(&self.path))?;
-        if more > 0 {
-            return Err(self.damaged(self.at, "unexpected data after the end of the backup"));
+
+        let trailing_bytes = self.source.read(&mut [0]).map_err(BackupError::io(&self.path))?;
+        if trailing_bytes > 0 {
+            return Err(self.damaged(self.offset, "unexpected data after the end of the backup"));
         }
-        Ok(BackupPart::End(BackupTrailer { digest, seal: seal.into() }))
+        Ok(BackupPart::End(BackupTrailer { digest, mac: mac.into() }))
     }
 }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 /// it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSummary {
+    /// The cluster's ID.
     pub group: String,
     /// The cluster's generation, which increases with each restore and recovery.
     pub generation: u64,

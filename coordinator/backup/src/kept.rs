@@ -20,32 +20,34 @@ use crate::write::write;
 const FOLDER: &str = "saved-backups";
 const PREFIX: &str = "until-";
 /// How long the copy of a saved backup is kept.
-const KEPT_MS: u64 = 7 * 86_400_000;
+const RETENTION_MS: u64 = 7 * 86_400_000;
 
 fn saved_backups(store: &BlobStore) -> BackupDir {
     BackupDir::new(store.side_files(), FOLDER)
 }
 
 /// Returns how the names of the copies that expire at `until` start. Names sort by that time.
-fn name_start(until: TimestampMs) -> String {
+fn name_prefix(until: TimestampMs) -> String {
     format!("{PREFIX}{}", instant(until).replace(['-', ':'], ""))
 }
 
 fn is_expired(name: &str, now: TimestampMs) -> bool {
-    name.starts_with(PREFIX) && name < name_start(now).as_str()
+    name.starts_with(PREFIX) && name < name_prefix(now).as_str()
 }
 
 /// Stores a backup of `view`, so that its blobs are kept. Returns until when they are.
 pub fn keep_saved(
     store: &BlobStore,
-    group: &ClusterIdentity,
+    identity: &ClusterIdentity,
     view: &StateView,
     now: TimestampMs,
 ) -> io::Result<TimestampMs> {
     store.reach().map_err(io::Error::other)?;
-    let (dir, until) = (saved_backups(store), TimestampMs(now.0.saturating_add(KEPT_MS)));
-    let name = format!("{}-{}{SUFFIX}", name_start(until), ulid::Ulid::generate());
-    dir.create(&name, |out| write(store, group, view, 0, out))?;
+
+    let dir = saved_backups(store);
+    let until = TimestampMs(now.0.saturating_add(RETENTION_MS));
+    let name = format!("{}-{}{SUFFIX}", name_prefix(until), ulid::Ulid::generate());
+    dir.create(&name, |out| write(store, identity, view, 0, out))?;
     dir.verify(&name).map_err(io::Error::other)?;
     Ok(until)
 }
@@ -54,6 +56,7 @@ pub fn keep_saved(
 pub fn prune_saved(store: &BlobStore, now: TimestampMs) -> Result<(), BackupError> {
     let dir = saved_backups(store);
     dir.remove_unfinished(|name| is_expired(name, now)).map_err(BackupError::io(&dir.path()))?;
+
     let names = dir.names()?;
     names
         .iter()
@@ -76,7 +79,8 @@ pub fn for_each_kept_state(
             }
         }
     }
-    // A store that is not mounted has looked empty.
+
+    // An unmounted store would have looked empty, so check that it is reachable.
     Ok(store.reach()?)
 }
 
@@ -89,6 +93,7 @@ fn read_state(dir: &BackupDir, name: &str) -> Result<Option<State>, BackupError>
         Err(Damaged { .. } | Foreign { .. }) => read(),
         loaded => loaded,
     };
+
     match loaded {
         Ok(loaded) => Ok(Some(loaded.state)),
         Err(error @ (Damaged { .. } | Foreign { .. })) => {

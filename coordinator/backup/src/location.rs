@@ -22,12 +22,12 @@ const HEADER_BYTES: u32 = 64 << 10;
 pub struct BackupDir {
     pub(crate) files: StoreFiles,
     /// The directory's name in `files`, or `""` for the top.
-    below: &'static str,
+    subdir: &'static str,
 }
 
 impl BackupDir {
-    pub(crate) fn new(files: &StoreFiles, below: &'static str) -> Self {
-        Self { files: files.clone(), below }
+    pub(crate) fn new(files: &StoreFiles, subdir: &'static str) -> Self {
+        Self { files: files.clone(), subdir }
     }
 
     /// Splits the `s3://` URL of a backup into its directory and name. Returns `None` for a path.
@@ -39,17 +39,18 @@ impl BackupDir {
         if name.is_empty() {
             return Err(BackupError::Foreign { path: path.to_owned() });
         }
+
         let files = StoreFiles::from_environment(&parse_location(format!("s3://{dir}").as_ref())?)?;
         Ok(Some((Self::new(&files, ""), name.to_owned())))
     }
 
     /// Returns the directory's path or URL.
     pub fn path(&self) -> PathBuf {
-        let top = match self.files.location() {
+        let root = match self.files.location() {
             BlobLocation::Folder(dir) => dir.clone(),
             bucket @ BlobLocation::S3(_) => bucket.to_string().into(),
         };
-        if self.below.is_empty() { top } else { top.join(self.below) }
+        if self.subdir.is_empty() { root } else { root.join(self.subdir) }
     }
 
     pub(crate) fn is_local(&self) -> bool {
@@ -57,12 +58,12 @@ impl BackupDir {
     }
 
     fn key(&self, name: &str) -> String {
-        if self.below.is_empty() { name.to_owned() } else { format!("{}/{name}", self.below) }
+        if self.subdir.is_empty() { name.to_owned() } else { format!("{}/{name}", self.subdir) }
     }
 
     /// Returns the names and sizes of all files. A missing directory counts as empty.
     fn sizes(&self) -> Result<impl Iterator<Item = (String, u64)>, BackupError> {
-        Ok(self.files.list(self.below)?.into_iter().map(|file| (file.name, file.size)))
+        Ok(self.files.list(self.subdir)?.into_iter().map(|file| (file.name, file.size)))
     }
 
     /// Returns the names and sizes of the backups.
@@ -72,13 +73,13 @@ impl BackupDir {
     }
 
     pub(crate) fn size(&self, name: &str) -> Result<u64, BackupError> {
-        let found = self.sizes()?.find(|(listed, _)| listed == name);
-        found.map(|(_, size)| size).ok_or_else(|| self.missing(name))
+        let file = self.sizes()?.find(|(listed, _)| listed == name);
+        file.map(|(_, size)| size).ok_or_else(|| self.not_found_error(name))
     }
 
-    fn missing(&self, name: &str) -> BackupError {
-        let why = "it does not exist; `runyard backup ls --dir LOCATION` lists the backups";
-        BackupError::io(&self.path().join(name))(io::Error::new(io::ErrorKind::NotFound, why))
+    fn not_found_error(&self, name: &str) -> BackupError {
+        let reason = "it does not exist; `runyard backup ls --dir LOCATION` lists the backups";
+        BackupError::io(&self.path().join(name))(io::Error::new(io::ErrorKind::NotFound, reason))
     }
 
     pub(crate) fn open(&self, name: &str) -> Result<(BackupHeader, BackupReader), BackupError> {
@@ -86,19 +87,21 @@ impl BackupDir {
         if self.is_local() {
             return BackupReader::open(&path);
         }
+
         let Some(data) = self.files.get(&self.key(name))? else {
             // A missing bucket looks like a missing object, except to a listing.
             self.names()?;
-            return Err(self.missing(name));
+            return Err(self.not_found_error(name));
         };
-        BackupReader::over(&path, Box::new(Cursor::new(data)))
+        BackupReader::from_reader(&path, Box::new(Cursor::new(data)))
     }
 
     /// Returns a backup's summary, without reading the rest of it.
     pub(crate) fn inspect(&self, name: &str) -> Result<BackupSummary, BackupError> {
         if !self.is_local()
             && let Some(start) = self.files.get_start(&self.key(name), HEADER_BYTES)?
-            && let Ok((header, _)) = BackupReader::over(name.as_ref(), Box::new(Cursor::new(start)))
+            && let Ok((header, _)) =
+                BackupReader::from_reader(name.as_ref(), Box::new(Cursor::new(start)))
         {
             return Ok(header.summary);
         }
@@ -111,25 +114,27 @@ impl BackupDir {
         reader.skip_to_end().map(|()| header.summary)
     }
 
-    /// Atomically and durably creates or replaces a backup with what `fill` writes.
+    /// Atomically and durably creates or replaces a backup with what `write` writes.
     pub(crate) fn create(
         &self,
         name: &str,
-        fill: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+        write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
     ) -> io::Result<()> {
-        let Some(top) = self.files.location().folder() else {
+        let Some(root) = self.files.location().folder() else {
             let mut data = Vec::new();
-            fill(&mut data)?;
+            write(&mut data)?;
             return self.files.put(&self.key(name), data).map_err(io::Error::other);
         };
+
         let folder = self.path();
         if !folder.is_dir() {
             fs_err::create_dir_all(&folder)?;
-            fs_err::File::open(top)?.sync_all()?;
+            fs_err::File::open(root)?.sync_all()?;
         }
-        let aside = folder.join(format!("{ASIDE}{name}.{}", ulid::Ulid::generate()));
-        write_atomically(&folder.join(name), &aside, 0o600, |file| {
-            fill(&mut io::BufWriter::new(file))
+
+        let temporary = folder.join(format!("{ASIDE}{name}.{}", ulid::Ulid::generate()));
+        write_atomically(&folder.join(name), &temporary, 0o600, |file| {
+            write(&mut io::BufWriter::new(file))
         })
     }
 
@@ -138,6 +143,7 @@ impl BackupDir {
         if !self.is_local() || !self.path().is_dir() {
             return Ok(());
         }
+
         for entry in fs_err::read_dir(self.path())? {
             let entry = entry?;
             if entry.file_name().to_string_lossy().strip_prefix(ASIDE).is_some_and(&is_abandoned) {

@@ -25,12 +25,12 @@ use crate::error::BackupError;
 use crate::header::BackupSummary;
 use crate::verify::{LoadedBackup, read_key};
 
-/// Returns the generation for a cluster that is restored or recovered now. It exceeds `known` and
+/// Returns the generation for a cluster that is restored or recovered now. It exceeds `highest_used` and
 /// any value that the lost coordinators may have reached, because Raft terms and log indexes are
 /// numbered from it.
-fn next_generation(known: u64) -> u64 {
+fn next_generation(highest_used: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-    u64::try_from(now).unwrap_or(u64::MAX).max(known.saturating_add(1))
+    u64::try_from(now).unwrap_or(u64::MAX).max(highest_used.saturating_add(1))
 }
 
 /// Checks that this process runs as the owner of `dir`. The coordinator runs as that owner and must
@@ -43,16 +43,22 @@ fn check_owner(dir: &Path) -> Result<(), BackupError> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(BackupError::io(dir)(error)),
     };
-    let own = Uid::effective();
-    if owner == own {
+
+    let effective_user = Uid::effective();
+    if owner == effective_user {
         return Ok(());
     }
+
     // Format users as `sudo -u` accepts them.
     let name = |id: Uid| {
-        let known = User::from_uid(id).ok().flatten();
-        known.map_or_else(|| format!("#{id}"), |user| user.name)
+        let account = User::from_uid(id).ok().flatten();
+        account.map_or_else(|| format!("#{id}"), |user| user.name)
     };
-    Err(BackupError::OtherUser { dir: dir.to_owned(), owner: name(owner), user: name(own) })
+    Err(BackupError::OtherUser {
+        dir: dir.to_owned(),
+        owner: name(owner),
+        user: name(effective_user),
+    })
 }
 
 /// Selects the CA that agents, users and coordinators trust after a restore.
@@ -91,30 +97,32 @@ pub struct RestoreReport {
 pub fn restore(
     path: &Path,
     dir: &Path,
-    authority: RestoreCa<'_>,
+    ca_choice: RestoreCa<'_>,
 ) -> Result<RestoreReport, BackupError> {
     init::check_no_existing_cluster(dir)?;
     check_owner(dir)?;
     let loaded = LoadedBackup::read(path)?;
     let summary = loaded.header.summary.clone();
-    let is_other = matches!(authority, RestoreCa::New { .. });
-    let (ca, key) = match authority {
-        RestoreCa::Sealed(from) => {
-            let key = read_key(from)?;
-            (loaded.open(&key, from)?, key)
+
+    let has_new_ca = matches!(ca_choice, RestoreCa::New { .. });
+    let (ca, key) = match ca_choice {
+        RestoreCa::Sealed(key_path) => {
+            let key = read_key(key_path)?;
+            (loaded.open(&key, key_path)?, key)
         }
-        RestoreCa::New { key, given } => {
+        RestoreCa::New { key, given: external_ca } => {
             let key = match key {
                 None => EncryptionKey::generate().map_err(|_| InitError::Random)?,
-                Some(from) => {
-                    let key = read_key(from)?;
-                    loaded.open(&key, from)?;
+                Some(key_path) => {
+                    let key = read_key(key_path)?;
+                    loaded.open(&key, key_path)?;
                     key
                 }
             };
-            (init::authority(&summary.group, given)?, key)
+            (init::authority(&summary.group, external_ca)?, key)
         }
     };
+
     let mut state = reencrypt_state(&key, &summary.group, loaded.state);
     state.rebootstrap(None);
     // The operator chooses the store, and the target of the last move may be what was lost. Only a
@@ -122,9 +130,10 @@ pub fn restore(
     if summary.store.dir != state.blob_move.from {
         state.blob_move = Default::default();
     }
-    if is_other {
+    if has_new_ca {
         state.authorities = None;
     }
+
     let generation = next_generation(summary.generation.max(summary.index));
     let blobs = shared_store(path, &summary)?;
     init::prepare(dir)?;
@@ -132,8 +141,9 @@ pub fn restore(
     if let Some(blobs) = &blobs {
         remember(dir, blobs)?;
     }
+
     let state = encode_state(state);
-    let made = init::bootstrap_first_coordinator(
+    let init_report = init::bootstrap_first_coordinator(
         dir,
         &summary.group,
         &ca,
@@ -142,27 +152,28 @@ pub fn restore(
         Some(&state),
     )?;
     let blobs = blobs.as_ref().map(ToString::to_string);
-    Ok(RestoreReport { made, generation, summary, blobs })
+    Ok(RestoreReport { made: init_report, generation, summary, blobs })
 }
 
 /// Returns the shared store of the cluster that is restored from the backup at `path`.
 fn shared_store(path: &Path, summary: &BackupSummary) -> Result<Option<BlobLocation>, BackupError> {
     // A backup that was moved to a bucket along with the blobs still names their old place.
-    let above = path.ancestors().nth(2).and_then(|above| parse_location(above).ok());
-    if let Some(bucket) = above.filter(|above| above.folder().is_none())
+    let store = path.ancestors().nth(2).and_then(|store| parse_location(store).ok());
+    if let Some(bucket) = store.filter(|store| store.folder().is_none())
         && is_owned_by(&StoreFiles::from_environment(&bucket)?, &summary.group)?
     {
         return Ok(Some(bucket));
     }
-    let named = summary.store.shared.then(|| parse_location(Path::new(&summary.store.dir)));
-    Ok(named.transpose()?)
+
+    let recorded = summary.store.shared.then(|| parse_location(Path::new(&summary.store.dir)));
+    Ok(recorded.transpose()?)
 }
 
 /// A prepared recovery from a cluster's last surviving coordinator. Its data directory stays locked
 /// while this value exists.
 #[derive(Debug)]
 pub struct ClusterRecovery {
-    remains: RecoveredPeer<RaftStateMachine>,
+    survivor: RecoveredPeer<RaftStateMachine>,
     dir: PathBuf,
     /// What was found in the data directory.
     pub found: RecoveryReport,
@@ -194,35 +205,41 @@ pub fn recover(dir: &Path) -> Result<ClusterRecovery, BackupError> {
     let (identity, _) = directory::load(dir)?;
     check_owner(dir)?;
     directory::check_writable(dir)?;
-    let group = ClusterId(directory::cluster_id_number(&identity.group));
-    let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
+
+    let cluster_id = ClusterId(directory::cluster_id_number(&identity.group));
+    let settings = RaftConfig::new(directory::raft_dir(dir), cluster_id, PeerId(identity.peer));
     let machine = RaftStateMachine::new(PublishedState::new());
-    let mut remains =
-        salvage(settings, Arc::new(OsDisk), machine).map_err(|source| unusable(dir, source))?;
+    let mut survivor = salvage(settings, Arc::new(OsDisk), machine)
+        .map_err(|source| directory_error(dir, source))?;
     // The replicated state is not enough to decide this: Raft may still need the vote of a peer
     // that the state marks as removed.
-    if remains.is_alone {
+    if survivor.is_alone {
         return Err(BackupError::Alone { dir: dir.to_owned() });
     }
-    let peers = remains.machine.state_mut().peers.clone();
-    let known = peers.iter().filter(|(_, peer)| !peer.removed && !peer.address.is_empty());
-    let mut others: BTreeMap<u64, String> =
-        known.map(|(id, peer)| (*id, peer.address.clone())).collect();
+
+    let peers = survivor.machine.state_mut().peers.clone();
+    let current_peers = peers.iter().filter(|(_, peer)| !peer.removed && !peer.address.is_empty());
+    let mut other_peers: BTreeMap<u64, String> =
+        current_peers.map(|(id, peer)| (*id, peer.address.clone())).collect();
     let book = PeerAddressBook::open(dir);
-    for id in remains.members.voters.iter().chain(&remains.members.learners) {
-        others.entry(*id).or_insert_with(|| book.address(*id).unwrap_or_default());
+    for id in survivor.members.voters.iter().chain(&survivor.members.learners) {
+        other_peers.entry(*id).or_insert_with(|| book.address(*id).unwrap_or_default());
     }
-    others.remove(&identity.peer);
-    let found = RecoveryReport {
+    other_peers.remove(&identity.peer);
+
+    let report = RecoveryReport {
         group: identity.group,
         peer: format!("{:016x}", identity.peer),
-        generation: remains.identity.generation,
-        committed: remains.commit,
-        last_index: remains.last_index,
-        newest_ms: remains.machine.state_mut().clock.newest.0,
-        others: others.into_iter().map(|(id, at)| (format!("{id:016x}"), at)).collect(),
+        generation: survivor.identity.generation,
+        committed: survivor.commit,
+        last_index: survivor.last_index,
+        newest_ms: survivor.machine.state_mut().clock.newest.0,
+        others: other_peers
+            .into_iter()
+            .map(|(id, address)| (format!("{id:016x}"), address))
+            .collect(),
     };
-    Ok(ClusterRecovery { remains, dir: dir.to_owned(), found })
+    Ok(ClusterRecovery { survivor, dir: dir.to_owned(), found: report })
 }
 
 impl ClusterRecovery {
@@ -232,15 +249,18 @@ impl ClusterRecovery {
     /// # Errors
     /// Fails on a disk error, in which case nothing has changed.
     pub fn carry_out(mut self) -> Result<RecoveryReport, BackupError> {
-        let own = self.remains.identity.peer.0;
-        self.remains.machine.state_mut().rebootstrap(Some(own));
-        let known = self.found.generation.max(self.remains.term).max(self.found.last_index);
-        let generation = next_generation(known);
-        self.remains.rebootstrap(generation).map_err(|source| unusable(&self.dir, source))?;
+        let peer_id = self.survivor.identity.peer.0;
+        self.survivor.machine.state_mut().rebootstrap(Some(peer_id));
+
+        let highest_used = self.found.generation.max(self.survivor.term).max(self.found.last_index);
+        let generation = next_generation(highest_used);
+        self.survivor
+            .rebootstrap(generation)
+            .map_err(|source| directory_error(&self.dir, source))?;
         Ok(RecoveryReport { generation, ..self.found })
     }
 }
 
-fn unusable(dir: &Path, source: StartError) -> BackupError {
+fn directory_error(dir: &Path, source: StartError) -> BackupError {
     BackupError::Directory { dir: dir.to_owned(), source: Box::new(source) }
 }

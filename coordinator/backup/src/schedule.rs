@@ -19,22 +19,23 @@ pub enum BackupAction {
     Never,
 }
 
-/// Returns what the leader should do at `now`. `made` is the due time of the last backup.
+/// Returns what the leader should do at `now`. `last_due` is the due time of the last backup.
 pub fn next_due(
     schedule: &BackupSchedule,
-    made: Option<TimestampMs>,
+    last_due: Option<TimestampMs>,
     now: TimestampMs,
 ) -> BackupAction {
-    let Some(every) = schedule.every.filter(|every| every.0 > 0) else {
+    let Some(interval) = schedule.every.filter(|interval| interval.0 > 0) else {
         return BackupAction::Never;
     };
-    let due = now.0 - now.0 % every.0;
-    let after = due.saturating_add(every.0);
-    match made {
+
+    let due = now.0 - now.0 % interval.0;
+    let following = due.saturating_add(interval.0);
+    match last_due {
         // If the previous leader's clock was slightly ahead, do not create a second backup. A
         // backup dated far in the future is ignored.
-        Some(made) if (due..=after).contains(&made.0) => {
-            BackupAction::In(Duration::from_millis(after - now.0))
+        Some(last_due) if (due..=following).contains(&last_due.0) => {
+            BackupAction::In(Duration::from_millis(following - now.0))
         }
         _ => BackupAction::Make(TimestampMs(due)),
     }
@@ -45,11 +46,11 @@ pub fn next_due(
 pub(crate) fn backups_to_prune<T>(
     newest_first: &[T],
     keep: u32,
-    is_whole: impl FnMut(&T) -> bool,
+    is_intact: impl FnMut(&T) -> bool,
 ) -> &[T] {
-    let Some(good) = newest_first.iter().position(is_whole) else { return &[] };
-    let stay = good.saturating_add(keep.max(1) as usize);
-    newest_first.get(stay..).unwrap_or_default()
+    let Some(newest_intact) = newest_first.iter().position(is_intact) else { return &[] };
+    let retained = newest_intact.saturating_add(keep.max(1) as usize);
+    newest_first.get(retained..).unwrap_or_default()
 }
 
 #[cfg(test)]

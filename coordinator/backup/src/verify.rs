@@ -22,7 +22,7 @@ use crate::header::{BackupHeader, BackupSummary};
 use crate::location::{BackupDir, open_backup};
 
 /// Maximum number of missing blobs that a report names. All are counted.
-const NAMED_MAX: usize = 10;
+const EXAMPLES_MAX: usize = 10;
 
 /// Returns the summary from a backup's header, without verifying the rest of the file.
 ///
@@ -75,7 +75,8 @@ pub fn verify(
     if let Some(key) = key {
         loaded.open(&read_key(key)?, key)?;
     }
-    let blobs = blobs.map(|dir| find_blobs(&loaded.state, dir)).transpose()?;
+
+    let blobs = blobs.map(|dir| check_blobs(&loaded.state, dir)).transpose()?;
     let summary = loaded.header.summary;
     Ok(VerifiedBackup { summary, state_bytes: loaded.state_bytes, opened: key.is_some(), blobs })
 }
@@ -86,14 +87,16 @@ pub(crate) struct LoadedBackup {
     pub(crate) header: BackupHeader,
     pub(crate) state: State,
     state_bytes: u64,
-    ending: BackupTrailer,
+    trailer: BackupTrailer,
 }
 
 impl LoadedBackup {
     pub(crate) fn read(path: &Path) -> Result<Self, BackupError> {
         let loaded = Self::decode(open_backup(path)?)?;
         match check_invariants(&loaded.state).into_iter().next() {
-            Some(wrong) => Err(BackupError::State { path: path.to_owned(), what: wrong.0 }),
+            Some(violation) => {
+                Err(BackupError::State { path: path.to_owned(), reason: violation.0 })
+            }
             None => Ok(loaded),
         }
     }
@@ -103,76 +106,83 @@ impl LoadedBackup {
         (header, mut reader): (BackupHeader, BackupReader),
     ) -> Result<Self, BackupError> {
         let mut bytes = Vec::new();
-        let ending = loop {
+        let trailer = loop {
             match reader.next()? {
                 BackupPart::State(part) => bytes.extend_from_slice(&part),
-                BackupPart::End(ending) => break ending,
+                BackupPart::End(trailer) => break trailer,
             }
         };
-        let unusable = |what: String| BackupError::State { path: reader.path.clone(), what };
+
+        let unusable = |reason: String| BackupError::State { path: reader.path.clone(), reason };
         let mut machine = RaftStateMachine::new(PublishedState::new());
         machine.restore(&bytes).map_err(|error| unusable(error.to_string()))?;
         let state = machine.state_mut().clone();
         let state_bytes = bytes.len() as u64;
-        Ok(Self { path: reader.path, header, state, state_bytes, ending })
+        Ok(Self { path: reader.path, header, state, state_bytes, trailer })
     }
 
-    /// Authenticates the backup with `key` and decrypts the cluster's CA. `from` is the key's path,
+    /// Authenticates the backup with `key` and decrypts the cluster's CA. `key_path` is the key's path,
     /// for error messages.
-    pub(crate) fn open(&self, key: &EncryptionKey, from: &Path) -> Result<Ca, BackupError> {
-        let BackupSummary { group, key: wanted, .. } = &self.header.summary;
-        let other = || BackupError::OtherKey {
-            path: from.to_owned(),
+    pub(crate) fn open(&self, key: &EncryptionKey, key_path: &Path) -> Result<Ca, BackupError> {
+        let BackupSummary { group: cluster_id, key: required, .. } = &self.header.summary;
+        let wrong_key = || BackupError::OtherKey {
+            path: key_path.to_owned(),
             found: key.id(),
-            wanted: wanted.clone(),
+            required: required.clone(),
         };
-        let key = &key.named(wanted).ok_or_else(other)?;
-        let changed = || BackupError::Changed { path: self.path.clone() };
-        if !self.ending.verify_backup_mac(key) {
-            return Err(changed());
+        let key = &key.named(required).ok_or_else(wrong_key)?;
+
+        let tampered = || BackupError::Changed { path: self.path.clone() };
+        if !self.trailer.verify_backup_mac(key) {
+            return Err(tampered());
         }
-        let sealed = hex::decode(&self.header.ca_key).map_err(|_| changed())?;
-        let opened = key.open(group, &sealed).ok_or_else(changed)?;
-        Ca::from_pem(&self.header.ca_pem, &opened).map_err(|_| changed())
+
+        let ciphertext = hex::decode(&self.header.ca_key).map_err(|_| tampered())?;
+        let ca_key = key.open(cluster_id, &ciphertext).ok_or_else(tampered)?;
+        Ca::from_pem(&self.header.ca_pem, &ca_key).map_err(|_| tampered())
     }
 }
 
-fn find_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError> {
+fn check_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError> {
     let files = StoreFiles::from_environment(&parse_location(dir)?)?;
     if dir.is_file() || !files.has_blobs()? {
         return Err(BackupError::NoStore { dir: dir.to_owned() });
     }
+
     let store = BlobStore::view_at(files.clone())?;
     let mut seen: BTreeSet<(ProjectName, Digest)> = BTreeSet::new();
-    let (mut found, mut missing, mut failed) = (BlobCheckReport::default(), Vec::new(), None);
-    state.for_each_blob_ref(|held| {
-        if failed.is_some() || !seen.insert((held.project.clone(), held.digest)) {
+    let mut report = BlobCheckReport::default();
+    let mut missing = Vec::new();
+    let mut store_error = None;
+    state.for_each_blob_ref(|reference| {
+        if store_error.is_some() || !seen.insert((reference.project.clone(), reference.digest)) {
             return;
         }
-        found.needed += 1;
-        match has(&store, held.project, held.digest, held.shape) {
+        report.needed += 1;
+        match is_stored(&store, reference.project, reference.digest, reference.shape) {
             Ok(true) => {}
             Ok(false) => {
-                let name = format!("{} of {}", held.digest.short(), held.owner);
-                missing.push((held.project.clone(), held.digest, held.shape, name));
+                let name = format!("{} of {}", reference.digest.short(), reference.owner);
+                missing.push((reference.project.clone(), reference.digest, reference.shape, name));
             }
-            Err(error) => failed = Some(error),
+            Err(error) => store_error = Some(error),
         }
     });
-    if let Some(error) = failed {
+    if let Some(error) = store_error {
         return Err(error.into());
     }
+
     // Check again with a fresh view, because a concurrent writer may have moved the blobs.
     let store = if missing.is_empty() { store } else { BlobStore::view_at(files)? };
-    for (project, digest, shape, name) in missing {
-        if !has(&store, &project, digest, shape)? {
-            found.missing += 1;
-            if found.examples.len() < NAMED_MAX {
-                found.examples.push(name);
+    for (project, digest, kind, name) in missing {
+        if !is_stored(&store, &project, digest, kind)? {
+            report.missing += 1;
+            if report.examples.len() < EXAMPLES_MAX {
+                report.examples.push(name);
             }
         }
     }
-    Ok(found)
+    Ok(report)
 }
 
 /// Like [`BlobStore::has_tree`], without the limits on uploads, which a project's tracking data can
@@ -182,22 +192,27 @@ fn has_tree_of_any_size(
     project: &ProjectName,
     root: Digest,
 ) -> Result<bool, StoreError> {
-    let most = u64::MAX;
-    let limits = TreeLimits { entries: most, bytes: most, path_bytes: most, ..Default::default() };
-    let has = |chunk: &Digest| store.find_missing(project, &[*chunk]).is_empty();
-    match is_tree_complete(&store.source(project), root, limits, has) {
+    let unlimited = u64::MAX;
+    let limits = TreeLimits {
+        entries: unlimited,
+        bytes: unlimited,
+        path_bytes: unlimited,
+        ..Default::default()
+    };
+    let has_chunk = |chunk: &Digest| store.find_missing(project, &[*chunk]).is_empty();
+    match is_tree_complete(&store.source(project), root, limits, has_chunk) {
         Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => Ok(false),
-        answer => answer,
+        result => result,
     }
 }
 
-fn has(
+fn is_stored(
     store: &BlobStore,
     project: &ProjectName,
     digest: Digest,
-    shape: BlobKind,
+    kind: BlobKind,
 ) -> Result<bool, StoreError> {
-    match shape {
+    match kind {
         BlobKind::Tree => has_tree_of_any_size(store, project, digest),
         BlobKind::Blob => Ok(store.find_missing(project, &[digest]).is_empty()),
         BlobKind::Manifest => {
@@ -208,9 +223,10 @@ fn has(
                     Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => return Ok(false),
                     Err(error) => return Err(error),
                 };
+
                 let Ok(manifest) = SegmentManifest::decode(&bytes) else { return Ok(false) };
                 let segments: Vec<Digest> =
-                    manifest.segments.iter().map(|one| one.digest).collect();
+                    manifest.segments.iter().map(|segment| segment.digest).collect();
                 if !store.find_missing(project, &segments).is_empty() {
                     return Ok(false);
                 }
@@ -251,7 +267,7 @@ mod tests {
             let segment = SegmentRef { from: 0, to: 9, digest, lines: 0, last_at_ms: 7 };
             let before = Some(put(&SegmentList { segments: vec![segment], before: None }));
             let newest = put(&SegmentList { segments: Vec::new(), before });
-            let found = has(&store, &project, newest, BlobKind::Manifest).expect("it reads");
+            let found = is_stored(&store, &project, newest, BlobKind::Manifest).expect("it reads");
             assert_eq!(found, is_whole);
         }
     }

@@ -14,24 +14,26 @@ use crate::header::{BackupHeader, BackupSummary, StoreSummary};
 /// Writes a backup of `view` to `out`.
 pub fn write(
     store: &BlobStore,
-    group: &ClusterIdentity,
+    identity: &ClusterIdentity,
     view: &StateView,
     age_ms: u64,
     out: impl io::Write,
 ) -> io::Result<()> {
-    let authorities = group.authorities();
+    let authorities = identity.authorities();
     let ca = &authorities.shown;
-    let key = group
+    let key = identity
         .encryption_key_for_state(&view.state)
         .map_err(|error| io::Error::other(error_chain(&error)))?;
-    let sealed = key.seal(&group.id, ca.key_der()).map_err(io::Error::other)?;
+    let encrypted_ca_key = key.seal(&identity.id, ca.key_der()).map_err(io::Error::other)?;
+
     let header = BackupHeader {
-        summary: summary(store, group, view, age_ms, key.id()),
+        summary: summary(store, identity, view, age_ms, key.id()),
         ca_pem: ca.to_pem(),
-        ca_key: hex::encode(sealed),
+        ca_key: hex::encode(encrypted_ca_key),
     };
+
     let mut writer = BackupWriter::begin(out, &header)?;
-    let state = reencrypt_state(&key, &group.id, view.state.without_wrapped_keys());
+    let state = reencrypt_state(&key, &identity.id, view.state.without_wrapped_keys());
     write_state(&state, &mut writer).map_err(|error| match error {
         // Return the destination's I/O error itself, without the MessagePack wrapper.
         rmp_serde::encode::Error::InvalidValueWrite(write) => write.into(),
@@ -43,19 +45,20 @@ pub fn write(
 
 fn summary(
     store: &BlobStore,
-    group: &ClusterIdentity,
+    identity: &ClusterIdentity,
     view: &StateView,
     age_ms: u64,
-    key: String,
+    key_id: String,
 ) -> BackupSummary {
     let state = &view.state;
     let mut references = 0;
     state.for_each_blob_ref(|_| references += 1);
+
     let count = |size: usize| size as u64;
     BackupSummary {
-        group: group.id.clone(),
-        generation: group.generation,
-        peer: format!("{:016x}", group.peer),
+        group: identity.id.clone(),
+        generation: identity.generation,
+        peer: format!("{:016x}", identity.peer),
         index: view.index,
         saved_ms: wall_ms(),
         age_ms,
@@ -71,6 +74,6 @@ fn summary(
             shared: store.is_shared(),
             references,
         },
-        key,
+        key: key_id,
     }
 }

@@ -11,7 +11,7 @@ use runyard_state::entity::Peer;
 #[derive(Debug)]
 pub struct PeerAddressBook {
     path: PathBuf,
-    known: Mutex<BTreeMap<u64, String>>,
+    addresses: Mutex<BTreeMap<u64, String>>,
 }
 
 pub fn path(dir: &Path) -> PathBuf {
@@ -23,32 +23,32 @@ impl PeerAddressBook {
     /// empty book, which fills again because peers announce their addresses when they connect.
     pub fn open(dir: &Path) -> Self {
         let path = path(dir);
-        let known = match fs_err::read(&path) {
+        let addresses = match fs_err::read(&path) {
             Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|error| {
                 tracing::warn!(path = %path.display(), %error, "failed to parse peer address book");
                 BTreeMap::new()
             }),
             Err(_) => BTreeMap::new(),
         };
-        Self { path, known: Mutex::new(known) }
+        Self { path, addresses: Mutex::new(addresses) }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn addresses(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn address(&self, peer: u64) -> Option<String> {
-        self.known().get(&peer).cloned()
+        self.addresses().get(&peer).cloned()
     }
 
     pub fn all(&self) -> BTreeMap<u64, String> {
-        self.known().clone()
+        self.addresses().clone()
     }
 
     /// Records the address that a peer announced.
     pub fn note(&self, peer: u64, address: &str) {
         if !address.is_empty()
-            && self.known().insert(peer, address.to_owned()).as_deref() != Some(address)
+            && self.addresses().insert(peer, address.to_owned()).as_deref() != Some(address)
         {
             self.save();
         }
@@ -61,20 +61,21 @@ impl PeerAddressBook {
         peers: impl Iterator<Item = (&'a u64, &'a Peer)>,
         is_member: impl Fn(u64) -> bool,
     ) {
-        let mut changed = false;
+        let mut has_changed = false;
         {
-            let mut known = self.known();
+            let mut addresses = self.addresses();
             for (id, peer) in peers {
-                changed |= match (peer.removed, peer.address.as_str()) {
-                    (true, _) => !is_member(*id) && known.remove(id).is_some(),
+                has_changed |= match (peer.removed, peer.address.as_str()) {
+                    (true, _) => !is_member(*id) && addresses.remove(id).is_some(),
                     (false, "") => false,
                     (false, address) => {
-                        known.insert(*id, address.to_owned()).as_deref() != Some(address)
+                        addresses.insert(*id, address.to_owned()).as_deref() != Some(address)
                     }
                 };
             }
         }
-        if changed {
+
+        if has_changed {
             self.save();
         }
     }
@@ -89,9 +90,10 @@ impl PeerAddressBook {
 /// Writes an address book file.
 pub fn write(
     path: &Path,
-    known: &BTreeMap<u64, String>,
+    addresses: &BTreeMap<u64, String>,
 ) -> Result<(), runyard_transport::SecretFileError> {
-    let text = serde_json::to_string_pretty(known).expect("numbers and strings serialize to JSON");
+    let text =
+        serde_json::to_string_pretty(addresses).expect("numbers and strings serialize to JSON");
     runyard_transport::write_secret(path, &text)
 }
 

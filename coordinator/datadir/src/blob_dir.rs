@@ -26,39 +26,44 @@ struct BlobDirSetting {
     moved_from: Vec<(String, u64)>,
 }
 
-fn path(home: &Path) -> PathBuf {
-    home.join("blobs.json")
+fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join("blobs.json")
 }
 
 /// Interprets a path from a flag or a file, which may be an `s3://` URL. A directory becomes
 /// absolute, because the next start may have a different working directory.
-pub fn parse_location(given: &Path) -> Result<BlobLocation, StoreError> {
-    let folder = || Ok(BlobLocation::Folder(given.to_owned()));
-    Ok(match given.to_str().map_or_else(folder, str::parse)? {
+pub fn parse_location(argument: &Path) -> Result<BlobLocation, StoreError> {
+    let folder = || Ok(BlobLocation::Folder(argument.to_owned()));
+    Ok(match argument.to_str().map_or_else(folder, str::parse)? {
         BlobLocation::Folder(dir) => BlobLocation::Folder(std::path::absolute(&dir).unwrap_or(dir)),
         bucket => bucket,
     })
 }
 
-/// Returns the shared blob store that the coordinator in `home` uses or is about to use. `None`
+/// Returns the shared blob store that the coordinator in `data_dir` uses or is about to use. `None`
 /// means that it stores blobs in its own data directory.
-pub fn remembered(home: &Path) -> Result<Option<BlobLocation>, InitError> {
-    let damaged = |error| InitError::Damaged { path: path(home), what: error_chain(&error) };
-    read(path(home))?.map(|setting| parse_location(&setting.dir).map_err(damaged)).transpose()
+pub fn remembered(data_dir: &Path) -> Result<Option<BlobLocation>, InitError> {
+    let damaged = |error| InitError::Damaged { path: path(data_dir), reason: error_chain(&error) };
+    read(path(data_dir))?.map(|setting| parse_location(&setting.dir).map_err(damaged)).transpose()
 }
 
 /// Returns the shared blob store to start with, given the value of `--blobs`.
 ///
 /// A coordinator restarts with its old flags after a move, so a location that the blobs have left
 /// is ignored, unless they have been copied back there. Blocks.
-pub fn choose(home: &Path, flag: Option<BlobLocation>) -> Result<Option<BlobLocation>, InitError> {
-    let Some(flag) = flag else { return remembered(home) };
-    let moved_from = read(path(home))?.unwrap_or_default().moved_from;
-    let left = moved_from.iter().rfind(|(old, _)| *old == flag.to_string());
-    let found = || StoreFiles::from_environment(&flag).and_then(|files| move_number(&files));
-    if left.is_some_and(|(_, number)| found().unwrap_or(0) < *number) {
+pub fn choose(
+    data_dir: &Path,
+    flag: Option<BlobLocation>,
+) -> Result<Option<BlobLocation>, InitError> {
+    let Some(flag) = flag else { return remembered(data_dir) };
+    let moved_from = read(path(data_dir))?.unwrap_or_default().moved_from;
+
+    let departure = moved_from.iter().rfind(|(location, _)| *location == flag.to_string());
+    let stored_move_number =
+        || StoreFiles::from_environment(&flag).and_then(|files| move_number(&files));
+    if departure.is_some_and(|(_, number)| stored_move_number().unwrap_or(0) < *number) {
         tracing::warn!(%flag, "ignoring --blobs, because the blobs have been moved; remove the flag");
-        return remembered(home);
+        return remembered(data_dir);
     }
     Ok(Some(flag))
 }
@@ -66,57 +71,59 @@ pub fn choose(home: &Path, flag: Option<BlobLocation>) -> Result<Option<BlobLoca
 fn read(path: PathBuf) -> Result<Option<BlobDirSetting>, InitError> {
     let text = match fs_err::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        read => read.map_err(InitError::io(&path))?,
+        result => result.map_err(InitError::io(&path))?,
     };
-    let damaged = |error: serde_json::Error| InitError::Damaged { path, what: error.to_string() };
+    let damaged = |error: serde_json::Error| InitError::Damaged { path, reason: error.to_string() };
     serde_json::from_slice(&text).map(Some).map_err(damaged)
 }
 
 /// Durably records the blob store's location. Needs no free disk space if it is already recorded or
 /// was [prepared](prepare).
-pub fn remember(home: &Path, location: &BlobLocation) -> Result<(), InitError> {
-    commit(home, &updated(home, location))
+pub fn remember(data_dir: &Path, location: &BlobLocation) -> Result<(), InitError> {
+    commit(data_dir, &setting_with_location(data_dir, location))
 }
 
 /// Durably records that move `number` has taken the blobs from one shared store to another.
 pub fn remember_move(
-    home: &Path,
+    data_dir: &Path,
     from: &BlobLocation,
     to: &BlobLocation,
     number: u64,
 ) -> Result<(), InitError> {
-    let mut setting = updated(home, to);
+    let mut setting = setting_with_location(data_dir, to);
     setting.moved_from.push((from.to_string(), number));
-    commit(home, &setting)
+    commit(data_dir, &setting)
 }
 
 /// Writes the setting to a temporary file that [`remember`] later renames into place.
-pub fn prepare(home: &Path, location: &BlobLocation) -> Result<(), InitError> {
-    write_prepared(home, &updated(home, location))
+pub fn prepare(data_dir: &Path, location: &BlobLocation) -> Result<(), InitError> {
+    write_prepared(data_dir, &setting_with_location(data_dir, location))
 }
 
 /// Returns the current setting with another location.
-fn updated(home: &Path, location: &BlobLocation) -> BlobDirSetting {
+fn setting_with_location(data_dir: &Path, location: &BlobLocation) -> BlobDirSetting {
     let dir = location.folder().map_or_else(|| location.to_string().into(), Path::to_owned);
-    BlobDirSetting { dir, ..read(path(home)).ok().flatten().unwrap_or_default() }
+    BlobDirSetting { dir, ..read(path(data_dir)).ok().flatten().unwrap_or_default() }
 }
 
-fn commit(home: &Path, setting: &BlobDirSetting) -> Result<(), InitError> {
-    let path = path(home);
-    if says(&path, setting) {
+fn commit(data_dir: &Path, setting: &BlobDirSetting) -> Result<(), InitError> {
+    let path = path(data_dir);
+    if file_has_setting(&path, setting) {
         return Ok(());
     }
-    write_prepared(home, setting)?;
+
+    write_prepared(data_dir, setting)?;
     fs_err::rename(path.with_extension("new"), &path)
-        .and_then(|()| fs_err::File::open(home)?.sync_all())
+        .and_then(|()| fs_err::File::open(data_dir)?.sync_all())
         .map_err(InitError::io(&path))
 }
 
-fn write_prepared(home: &Path, setting: &BlobDirSetting) -> Result<(), InitError> {
-    let path = path(home).with_extension("new");
-    if says(&path, setting) {
+fn write_prepared(data_dir: &Path, setting: &BlobDirSetting) -> Result<(), InitError> {
+    let path = path(data_dir).with_extension("new");
+    if file_has_setting(&path, setting) {
         return Ok(());
     }
+
     // Serialization fails if the path is not valid UTF-8.
     let text = serde_json::to_string(setting)
         .map_err(|error| InitError::io(&setting.dir)(error.into()))?;
@@ -124,21 +131,21 @@ fn write_prepared(home: &Path, setting: &BlobDirSetting) -> Result<(), InitError
         .map_err(InitError::io(&path))
 }
 
-fn says(path: &Path, setting: &BlobDirSetting) -> bool {
-    matches!(read(path.to_owned()), Ok(Some(said)) if said == *setting)
+fn file_has_setting(path: &Path, setting: &BlobDirSetting) -> bool {
+    matches!(read(path.to_owned()), Ok(Some(stored)) if stored == *setting)
 }
 
 /// Removes the blob directory setting, after an interrupted attempt to join a cluster or when blobs
 /// are to stay in the data directory.
-pub fn forget(home: &Path) -> Result<(), InitError> {
-    directory::forget(&path(home))
+pub fn forget(data_dir: &Path) -> Result<(), InitError> {
+    directory::forget(&path(data_dir))
 }
 
 /// Returns whether two locations are the same.
-pub fn is_same(one: &BlobLocation, other: &BlobLocation) -> bool {
-    let (Some(one), Some(other)) = (one.folder(), other.folder()) else { return one == other };
-    let whole = |path: &Path| fs_err::canonicalize(path).or_else(|_| std::path::absolute(path));
-    matches!((whole(one), whole(other)), (Ok(one), Ok(other)) if one == other)
+pub fn is_same(a: &BlobLocation, b: &BlobLocation) -> bool {
+    let (Some(a), Some(b)) = (a.folder(), b.folder()) else { return a == b };
+    let resolve = |path: &Path| fs_err::canonicalize(path).or_else(|_| std::path::absolute(path));
+    matches!((resolve(a), resolve(b)), (Ok(a), Ok(b)) if a == b)
 }
 
 /// Returns whether `inner` is `outer` or lies below it.
@@ -148,9 +155,9 @@ pub fn contains(outer: &BlobLocation, inner: &BlobLocation) -> bool {
 
 /// Returns whether the state references any blobs.
 pub fn has_blobs(state: &State) -> bool {
-    let mut any = false;
-    state.for_each_blob_ref(|_| any = true);
-    any
+    let mut has_any = false;
+    state.for_each_blob_ref(|_| has_any = true);
+    has_any
 }
 
 #[cfg(test)]

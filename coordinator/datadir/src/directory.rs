@@ -14,6 +14,7 @@ use crate::error::InitError;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ServerIdentity {
     pub(crate) format: u32,
+    /// The cluster's ID.
     pub group: String,
     pub peer: u64,
     /// The cluster's initial Raft voters. Empty in a single-coordinator cluster that predates this
@@ -70,9 +71,10 @@ pub fn load_ca_bundle(dir: &Path) -> Result<Option<CaBundle>, InitError> {
     if !path.try_exists().map_err(InitError::io(&path))? {
         return Ok(None);
     }
+
     let text = runyard_transport::read_secret(&path)
         .map_err(|source| InitError::Secret { path: path.clone(), source })?;
-    let damaged = |what: String| InitError::Damaged { path: path.clone(), what };
+    let damaged = |reason: String| InitError::Damaged { path: path.clone(), reason };
     let bytes = hex::decode(text.trim()).map_err(|error| damaged(error.to_string()))?;
     decode("the cluster's CA bundle", &bytes).map(Some).map_err(|error| damaged(error.to_string()))
 }
@@ -83,8 +85,8 @@ pub fn save_encryption_key(dir: &Path, key: &EncryptionKey) -> Result<(), InitEr
 }
 
 /// Persists the CA bundle for the next start.
-pub fn save_ca_bundle(dir: &Path, known: &CaBundle) -> Result<(), InitError> {
-    write(&ca_bundle_path(dir), &hex::encode(encode(known)))
+pub fn save_ca_bundle(dir: &Path, bundle: &CaBundle) -> Result<(), InitError> {
+    write(&ca_bundle_path(dir), &hex::encode(encode(bundle)))
 }
 
 /// Removes a file, if present, that an interrupted operation may have left.
@@ -98,8 +100,8 @@ pub(crate) fn forget(path: &Path) -> Result<(), InitError> {
 }
 
 /// Converts a cluster ID to a number.
-pub fn cluster_id_number(group: &str) -> u128 {
-    ulid::Ulid::from_string(group).map_or(0, |group| group.0)
+pub fn cluster_id_number(cluster_id: &str) -> u128 {
+    ulid::Ulid::from_string(cluster_id).map_or(0, |cluster_id| cluster_id.0)
 }
 
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), InitError> {
@@ -110,9 +112,9 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), InitError> {
 /// Checks that this process can write to the data directory and its subdirectories, so that the
 /// caller fails early with an error that names the directory.
 pub fn check_writable(dir: &Path) -> Result<(), InitError> {
-    let inner = [raft_dir(dir), store_dir(dir), read_model_dir(dir)];
+    let subdirs = [raft_dir(dir), store_dir(dir), read_model_dir(dir)];
     for folder in
-        std::iter::once(dir.to_owned()).chain(inner.into_iter().filter(|one| one.exists()))
+        std::iter::once(dir.to_owned()).chain(subdirs.into_iter().filter(|subdir| subdir.exists()))
     {
         let probe = folder.join(format!(".probe.{:016x}", ulid::Ulid::generate().0 as u64));
         fs_err::write(&probe, b"")
@@ -129,11 +131,14 @@ pub fn load(dir: &Path) -> Result<(ServerIdentity, Ca), InitError> {
     if !path.try_exists().map_err(InitError::io(&path))? {
         return Err(InitError::Missing { dir: dir.to_owned() });
     }
+
     let read = |path: &Path| {
         runyard_transport::read_secret(path)
             .map_err(|source| InitError::Secret { path: path.to_owned(), source })
     };
-    let damaged = |path: &Path, what: String| InitError::Damaged { path: path.to_owned(), what };
+    let damaged =
+        |path: &Path, reason: String| InitError::Damaged { path: path.to_owned(), reason };
+
     let identity: ServerIdentity =
         serde_json::from_str(&read(&path)?).map_err(|error| damaged(&path, error.to_string()))?;
     if identity.format > FORMAT {
@@ -142,6 +147,7 @@ pub fn load(dir: &Path) -> Result<(ServerIdentity, Ca), InitError> {
             format!("format {} is newer than this binary supports", identity.format),
         ));
     }
+
     let key_file = key_path(dir);
     let key = hex::decode(read(&key_file)?.trim())
         .map_err(|error| damaged(&key_file, error.to_string()))?;
@@ -161,8 +167,9 @@ pub fn sealing_key(dir: &Path, ca: &Ca) -> Result<EncryptionKey, InitError> {
         save_encryption_key(dir, &key)?;
         return Ok(key);
     }
+
     let text = runyard_transport::read_secret(&path)
         .map_err(|source| InitError::Secret { path: path.clone(), source })?;
     EncryptionKey::parse(&text)
-        .ok_or_else(|| InitError::Damaged { path, what: "not a valid sealing key".to_owned() })
+        .ok_or_else(|| InitError::Damaged { path, reason: "not a valid sealing key".to_owned() })
 }

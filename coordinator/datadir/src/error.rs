@@ -39,8 +39,8 @@ pub enum InitError {
     Exists { dir: PathBuf },
     #[error("{} contains no coordinator data", dir.display())]
     Missing { dir: PathBuf },
-    #[error("{} is corrupt: {what}; restore it from a copy", path.display())]
-    Damaged { path: PathBuf, what: String },
+    #[error("{} is corrupt: {reason}; restore it from a copy", path.display())]
+    Damaged { path: PathBuf, reason: String },
     #[error("failed to get random bytes for a key from the operating system")]
     Random,
 }

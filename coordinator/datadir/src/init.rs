@@ -86,10 +86,10 @@ pub fn prepare(dir: &Path) -> Result<(), InitError> {
 
 /// Fails if `dir` already contains a cluster.
 pub fn check_no_existing_cluster(dir: &Path) -> Result<(), InitError> {
-    match identity_path(dir).exists() {
-        true => Err(InitError::Exists { dir: dir.to_owned() }),
-        false => Ok(()),
+    if identity_path(dir).exists() {
+        return Err(InitError::Exists { dir: dir.to_owned() });
     }
+    Ok(())
 }
 
 /// An operator-provided CA, which a cluster uses instead of generating its own.
@@ -115,11 +115,11 @@ impl ExternalCa {
     }
 }
 
-/// Returns the CA for a new cluster: loads `given`, or generates a CA if it is `None`.
-pub fn authority(group: &str, given: Option<&ExternalCa>) -> Result<Ca, InitError> {
-    match given {
-        Some(given) => given.read(),
-        None => Ok(Ca::create(group, SystemTime::now())?),
+/// Returns the CA for a new cluster: loads `external_ca`, or generates a CA if it is `None`.
+pub fn authority(cluster_id: &str, external_ca: Option<&ExternalCa>) -> Result<Ca, InitError> {
+    match external_ca {
+        Some(external_ca) => external_ca.read(),
+        None => Ok(Ca::create(cluster_id, SystemTime::now())?),
     }
 }
 
@@ -128,29 +128,30 @@ pub fn init(dir: &Path) -> Result<InitReport, InitError> {
     init_cluster_with_ca(dir, None)
 }
 
-/// Creates a single-coordinator cluster in `dir`, using the CA `given` if there is one.
+/// Creates a single-coordinator cluster in `dir`, using the CA `external_ca` if there is one.
 ///
 /// # Errors
 /// Fails if `dir` already contains a cluster or is not writable, or if the CA is unusable. Nothing
 /// is created in that case.
 pub fn init_cluster_with_ca(
     dir: &Path,
-    given: Option<&ExternalCa>,
+    external_ca: Option<&ExternalCa>,
 ) -> Result<InitReport, InitError> {
     check_no_existing_cluster(dir)?;
-    let group = ulid::Ulid::generate().to_string();
-    let ca = authority(&group, given)?;
+    let cluster_id = ulid::Ulid::generate().to_string();
+    let ca = authority(&cluster_id, external_ca)?;
+
     prepare(dir)?;
     clear_unfinished(dir)?;
     let sealing_key = EncryptionKey::generate().map_err(|_| InitError::Random)?;
-    bootstrap_first_coordinator(dir, &group, &ca, &sealing_key, 1, None)
+    bootstrap_first_coordinator(dir, &cluster_id, &ca, &sealing_key, 1, None)
 }
 
 /// Initializes `dir` as a cluster's first coordinator and generates the initial admin token.
 /// `state` is the encoded state that the log starts from.
 pub fn bootstrap_first_coordinator(
     dir: &Path,
-    group: &str,
+    cluster_id: &str,
     ca: &Ca,
     sealing_key: &EncryptionKey,
     generation: u64,
@@ -160,11 +161,12 @@ pub fn bootstrap_first_coordinator(
     let token = UserToken::generate();
     let admin_file = dir.join("admin.token");
     write(&admin_file, &token.expose())?;
+
     let ca_pem = ca.to_pem();
     found(
         dir,
         &PeerBootstrap {
-            group,
+            group: cluster_id,
             peer,
             generation,
             founders: &[peer],
@@ -176,44 +178,54 @@ pub fn bootstrap_first_coordinator(
             state,
         },
     )?;
-    let (group, token, pin) = (group.to_owned(), token.expose(), ca.pin().to_string());
-    Ok(InitReport { group, token, ca_pem, pin, admin_file, sealing_file: encryption_key_path(dir) })
+
+    Ok(InitReport {
+        group: cluster_id.to_owned(),
+        token: token.expose(),
+        ca_pem,
+        pin: ca.pin().to_string(),
+        admin_file,
+        sealing_file: encryption_key_path(dir),
+    })
 }
 
 /// Writes a coordinator's Raft log, keys and identity file. The identity file is written last,
 /// because a directory without it counts as uninitialized.
-pub fn found(dir: &Path, entry: &PeerBootstrap<'_>) -> Result<(), InitError> {
-    let founding = BootstrapConfig {
-        group: ClusterId(cluster_id_number(entry.group)),
-        peer: PeerId(entry.peer),
-        generation: entry.generation,
-        voters: entry.founders.iter().copied().map(PeerId).collect(),
+pub fn found(dir: &Path, bootstrap: &PeerBootstrap<'_>) -> Result<(), InitError> {
+    let config = BootstrapConfig {
+        group: ClusterId(cluster_id_number(bootstrap.group)),
+        peer: PeerId(bootstrap.peer),
+        generation: bootstrap.generation,
+        voters: bootstrap.founders.iter().copied().map(PeerId).collect(),
         segment_bytes: SEGMENT_BYTES,
     };
-    let (log, is_founder) = (raft_dir(dir), entry.founders.contains(&entry.peer));
-    let made = match entry.state {
-        Some(state) => runyard_consensus::init_from_snapshot(&log, &OsDisk, &founding, state),
-        None if is_founder => runyard_consensus::init(&log, &OsDisk, &founding),
-        None => runyard_consensus::init_joining(&log, &OsDisk, &founding),
+    let log_dir = raft_dir(dir);
+    let is_founder = bootstrap.founders.contains(&bootstrap.peer);
+    let result = match bootstrap.state {
+        Some(state) => runyard_consensus::init_from_snapshot(&log_dir, &OsDisk, &config, state),
+        None if is_founder => runyard_consensus::init(&log_dir, &OsDisk, &config),
+        None => runyard_consensus::init_joining(&log_dir, &OsDisk, &config),
     };
-    made.map_err(|source| InitError::Log { dir: dir.to_owned(), source })?;
-    write(&key_path(dir), &hex::encode(entry.ca_key))?;
-    save_encryption_key(dir, entry.sealing_key)?;
-    match entry.authorities {
-        Some(known) => save_ca_bundle(dir, known)?,
+    result.map_err(|source| InitError::Log { dir: dir.to_owned(), source })?;
+
+    write(&key_path(dir), &hex::encode(bootstrap.ca_key))?;
+    save_encryption_key(dir, bootstrap.sealing_key)?;
+    match bootstrap.authorities {
+        Some(bundle) => save_ca_bundle(dir, bundle)?,
         None => forget(&ca_bundle_path(dir))?,
     }
+
     let identity = ServerIdentity {
         format: FORMAT,
-        group: entry.group.to_owned(),
-        peer: entry.peer,
-        founders: entry.founders.to_vec(),
-        ca_pem: entry.ca_pem.clone(),
-        first_token: entry.first_token.clone(),
+        group: bootstrap.group.to_owned(),
+        peer: bootstrap.peer,
+        founders: bootstrap.founders.to_vec(),
+        ca_pem: bootstrap.ca_pem.clone(),
+        first_token: bootstrap.first_token.clone(),
     };
     let text = serde_json::to_string_pretty(&identity).map_err(|error| InitError::Damaged {
         path: identity_path(dir),
-        what: error.to_string(),
+        reason: error.to_string(),
     })?;
     write(&identity_path(dir), &text)
 }

@@ -25,71 +25,70 @@ pub enum SharedBlobDirError {
     },
     #[error(transparent)]
     Place(#[from] InitError),
-    #[error("{dir} contains the blobs of cluster {}, not of cluster {group}", found.escape_debug())]
-    OtherGroup { dir: String, found: String, group: String },
+    #[error("{dir} contains the blobs of cluster {}, not of cluster {cluster_id}", owner.escape_debug())]
+    OtherGroup { dir: String, owner: String, cluster_id: String },
     #[error(
         "{dir} already holds other data, such as `{}`; specify an unused prefix, such as {dir}/runyard",
-        found.escape_debug()
+        entry.escape_debug()
     )]
-    Occupied { dir: String, found: String },
+    Occupied { dir: String, entry: String },
     /// The location is on a local disk, or on a different mount or server from the one that the
     /// other coordinators use.
     #[error("{dir} is not this cluster's blob store: {}", how_to_share(dir))]
     NotShared { dir: String },
     /// The directory is not mounted, or the location is not the one used before.
-    #[error("{dir} contains none of this cluster's blobs{}: {}", last(before.as_deref()), how_to_find(dir))]
-    Empty { dir: String, before: Option<String> },
+    #[error("{dir} contains none of this cluster's blobs{}: {}", previous_location_note(previous.as_deref()), how_to_find(dir))]
+    Empty { dir: String, previous: Option<String> },
     #[error(
-        "{dir} contains an older copy of this cluster's blobs than {before}, which this coordinator last \
+        "{dir} contains an older copy of this cluster's blobs than {previous}, which this coordinator last \
          used: start without --blobs, or copy the blobs again"
     )]
-    Older { dir: String, before: String },
+    Older { dir: String, previous: String },
     #[error(
-        "this coordinator stores its blobs in {own}, but {dir} also contains blobs, which are older or belong \
+        "this coordinator stores its blobs in {local}, but {dir} also contains blobs, which are older or belong \
          to another coordinator; specify an empty location, or move the unneeded blobs away"
     )]
-    Twice { own: String, dir: String },
+    Twice { local: String, dir: String },
     #[error(
         "blobs were being copied to {dir}, but the copy was not completed: start with the location that they \
-         came from, put them back in {} or, if none are missing, remove {dir}/{INCOMING_DIR}", own.display()
+         came from, put them back in {} or, if none are missing, remove {dir}/{INCOMING_DIR}", local.display()
     )]
-    Unfinished { own: PathBuf, dir: String },
+    Unfinished { local: PathBuf, dir: String },
     #[error(
         "failed to copy blobs from {} to {dir}; restart to resume the copy, or pass --blobs to copy them \
-         to another location", own.display()
+         to another location", local.display()
     )]
     Copy {
-        own: PathBuf,
+        local: PathBuf,
         dir: String,
         #[source]
         source: Box<StoreError>,
     },
 }
 
-fn last(before: Option<&str>) -> String {
-    before.map_or_else(String::new, |before| format!(" (last stored in {before})"))
+fn previous_location_note(previous: Option<&str>) -> String {
+    previous.map_or_else(String::new, |previous| format!(" (last stored in {previous})"))
 }
 
 fn how_to_share(dir: &str) -> &'static str {
-    match dir.starts_with("s3://") {
-        true => "all coordinators need the same bucket and prefix, and the same AWS_ENDPOINT_URL",
-        false => {
-            "all coordinators must share one, for example on NFS, and cannot use local disks; if it is \
-             mounted at another path on this host, pass --blobs DIR"
-        }
+    if dir.starts_with("s3://") {
+        return "all coordinators need the same bucket and prefix, and the same AWS_ENDPOINT_URL";
     }
+    "all coordinators must share one, for example on NFS, and cannot use local disks; if it is \
+     mounted at another path on this host, pass --blobs DIR"
 }
 
 fn how_to_find(dir: &str) -> String {
-    let (find, create) = match dir.starts_with("s3://") {
-        true => (
+    let (find, create) = if dir.starts_with("s3://") {
+        (
             "check AWS_ENDPOINT_URL and --blobs",
-            format!("create the object {dir}/{PROJECTS}/.keep"),
-        ),
-        false => (
+            format!("create the object {dir}/{PROJECTS_DIR}/.keep"),
+        )
+    } else {
+        (
             "mount the blob directory, or specify it with --blobs DIR",
-            format!("run `mkdir -p {dir}/{PROJECTS}`"),
-        ),
+            format!("run `mkdir -p {dir}/{PROJECTS_DIR}`"),
+        )
     };
     format!(
         "{find}; if the blobs are permanently lost, {create} to continue with the work that does not need them"
@@ -97,20 +96,20 @@ fn how_to_find(dir: &str) -> String {
 }
 
 /// The subdirectory of a blob store that holds the blobs.
-const PROJECTS: &str = "projects";
+const PROJECTS_DIR: &str = "projects";
 
 /// Connects to a shared store with the process's credentials, and checks that it works. A full
 /// store passes, because its blobs must stay readable and collection must be able to run. Blocks.
 pub fn connect(location: &BlobLocation) -> Result<StoreFiles, SharedBlobDirError> {
-    let files = StoreFiles::from_environment(location).map_err(access(location))?;
+    let files = StoreFiles::from_environment(location).map_err(access_error(location))?;
     match files.probe() {
         Err(error) if error.is_full() => tracing::warn!(%location, "the blob store is full"),
-        probed => probed.map_err(access(location))?,
+        probed => probed.map_err(access_error(location))?,
     }
     Ok(files)
 }
 
-fn access(location: &BlobLocation) -> impl Fn(StoreError) -> SharedBlobDirError {
+fn access_error(location: &BlobLocation) -> impl Fn(StoreError) -> SharedBlobDirError {
     move |source| SharedBlobDirError::Access { dir: location.to_string(), source: Box::new(source) }
 }
 
@@ -121,8 +120,9 @@ fn check_unused(files: &StoreFiles) -> Result<(), SharedBlobDirError> {
     if location.folder().is_some() {
         return Ok(());
     }
-    match foreign_entry(files).map_err(access(location))? {
-        Some(found) => Err(SharedBlobDirError::Occupied { dir: location.to_string(), found }),
+
+    match foreign_entry(files).map_err(access_error(location))? {
+        Some(entry) => Err(SharedBlobDirError::Occupied { dir: location.to_string(), entry }),
         None => Ok(()),
     }
 }
@@ -147,83 +147,98 @@ impl SharedDirSetup<'_> {
     /// time.
     pub fn settle(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
         use StoreOwnership::{Incoming, Ours, Unclaimed};
-        let (location, own) = (files.location(), store_dir(self.home));
-        let (dir, before) = (location.to_string(), remembered(self.home)?);
-        let is_known = before.as_ref().is_some_and(|before| is_same(before, location));
-        let has_own =
-            own.join(PROJECTS).exists() && !is_same(&BlobLocation::Folder(own.clone()), location);
+
+        let location = files.location();
+        let dir = location.to_string();
+        let local = store_dir(self.home);
+        let previous = remembered(self.home)?;
+        let is_recorded = previous.as_ref().is_some_and(|previous| is_same(previous, location));
+        let has_local_blobs = local.join(PROJECTS_DIR).exists()
+            && !is_same(&BlobLocation::Folder(local.clone()), location);
+
         // If an earlier migration never completed, for example for lack of free space, the blobs
         // are still local and may be migrated to a different location.
-        let is_incoming = |before: &BlobLocation| {
-            let found = StoreFiles::from_environment(before);
-            matches!(found.and_then(|files| ownership(&files, self.group)), Ok(Incoming))
+        let is_incoming = |previous: &BlobLocation| {
+            let previous_files = StoreFiles::from_environment(previous);
+            matches!(previous_files.and_then(|files| ownership(&files, self.group)), Ok(Incoming))
         };
-        let before = before.filter(|before| is_known || !has_own || !is_incoming(before));
-        let is_filled = || files.has_blobs().map_err(access(location));
+        let previous =
+            previous.filter(|previous| is_recorded || !has_local_blobs || !is_incoming(previous));
+
+        let store_has_blobs = || files.has_blobs().map_err(access_error(location));
         match self.ownership(files)? {
-            Ours if has_own && before.is_none() && self.is_alone => {
-                return Err(SharedBlobDirError::Twice { own: own.display().to_string(), dir });
+            Ours if has_local_blobs && previous.is_none() && self.is_alone => {
+                return Err(SharedBlobDirError::Twice { local: local.display().to_string(), dir });
             }
             Ours => {
-                if let Some(before) = before.filter(|before| !is_known && is_older(files, before)) {
-                    return Err(SharedBlobDirError::Older { dir, before: before.to_string() });
+                if let Some(previous) =
+                    previous.filter(|previous| !is_recorded && is_older(files, previous))
+                {
+                    return Err(SharedBlobDirError::Older { dir, previous: previous.to_string() });
                 }
             }
             _ if !self.is_alone => return Err(SharedBlobDirError::NotShared { dir }),
-            Incoming if has_own => self.copy_local_blobs_to_shared(&own, files)?,
-            Unclaimed if has_own && before.is_none() => {
-                self.copy_local_blobs_to_shared(&own, files)?
+            Incoming if has_local_blobs => self.copy_local_blobs_to_shared(&local, files)?,
+            Unclaimed if has_local_blobs && previous.is_none() => {
+                self.copy_local_blobs_to_shared(&local, files)?
             }
-            Incoming if is_filled()? => return Err(SharedBlobDirError::Unfinished { own, dir }),
-            mark => {
+            Incoming if store_has_blobs()? => {
+                return Err(SharedBlobDirError::Unfinished { local, dir });
+            }
+            marker => {
                 // A coordinator that had no blobs yet has migrated none.
-                let had_some = self.has_blobs || (is_known && mark == Unclaimed);
-                if had_some && !is_filled()? {
-                    let before = before.as_ref().map(ToString::to_string);
-                    return Err(SharedBlobDirError::Empty { dir, before });
+                let expects_blobs = self.has_blobs || (is_recorded && marker == Unclaimed);
+                if expects_blobs && !store_has_blobs()? {
+                    let previous = previous.as_ref().map(ToString::to_string);
+                    return Err(SharedBlobDirError::Empty { dir, previous });
                 }
-                if mark == Unclaimed && !is_known {
+                if marker == Unclaimed && !is_recorded {
                     check_unused(files)?;
                 }
                 self.finish(files)?;
             }
         }
-        if !is_known {
+
+        if !is_recorded {
             remember(self.home, location)?;
         }
-        if has_own {
+        if has_local_blobs {
             // All blobs are now in the shared store. If the rename fails, the old directory is
             // ignored from now on.
-            let aside = moved(self.home);
-            if let Err(error) = fs_err::rename(&own, &aside) {
+            let renamed = moved(self.home);
+            if let Err(error) = fs_err::rename(&local, &renamed) {
                 tracing::warn!(%error, "failed to rename the old blob directory after copying it");
             }
         }
         Ok(())
     }
 
-    /// Checks that the coordinator can use its local blob directory `own`: it must contain blobs if
+    /// Checks that the coordinator can use its local blob directory `local`: it must contain blobs if
     /// the state references any.
-    pub fn check_local_blob_dir(&self, own: &Path) -> Result<(), SharedBlobDirError> {
-        match self.has_blobs && !own.join(PROJECTS).exists() {
-            true => Err(SharedBlobDirError::Empty { dir: own.display().to_string(), before: None }),
-            false => Ok(()),
+    pub fn check_local_blob_dir(&self, local: &Path) -> Result<(), SharedBlobDirError> {
+        if self.has_blobs && !local.join(PROJECTS_DIR).exists() {
+            return Err(SharedBlobDirError::Empty {
+                dir: local.display().to_string(),
+                previous: None,
+            });
         }
+        Ok(())
     }
 
     /// Copies the coordinator's local blobs to `to`. An interrupted copy resumes at the next start.
     fn copy_local_blobs_to_shared(
         &self,
-        own: &Path,
+        local: &Path,
         to: &StoreFiles,
     ) -> Result<(), SharedBlobDirError> {
-        tracing::info!(from = %own.display(), to = %to.location(), "copying blobs");
-        let from = StoreFiles::folder(own);
+        tracing::info!(from = %local.display(), to = %to.location(), "copying blobs");
+        let from = StoreFiles::folder(local);
         self.claim(from.location(), to)?;
         remember(self.home, to.location())?;
-        let copying = StoreCopy { from: &from, to, in_use: false };
-        copying.run(|_| true).map_err(|source| SharedBlobDirError::Copy {
-            own: own.to_owned(),
+
+        let copy = StoreCopy { from: &from, to, in_use: false };
+        copy.run(|_| true).map_err(|source| SharedBlobDirError::Copy {
+            local: local.to_owned(),
             dir: to.location().to_string(),
             source: Box::new(source),
         })?;
@@ -232,12 +247,13 @@ impl SharedDirSetup<'_> {
 
     /// Reads the store's markers. Fails if it belongs to another cluster.
     fn ownership(&self, files: &StoreFiles) -> Result<StoreOwnership, SharedBlobDirError> {
-        match ownership(files, self.group).map_err(access(files.location()))? {
-            StoreOwnership::Other(found) => {
-                let (dir, group) = (files.location().to_string(), self.group.to_owned());
-                Err(SharedBlobDirError::OtherGroup { dir, found, group })
-            }
-            mark => Ok(mark),
+        match ownership(files, self.group).map_err(access_error(files.location()))? {
+            StoreOwnership::Other(owner) => Err(SharedBlobDirError::OtherGroup {
+                dir: files.location().to_string(),
+                owner,
+                cluster_id: self.group.to_owned(),
+            }),
+            ownership => Ok(ownership),
         }
     }
 
@@ -246,13 +262,14 @@ impl SharedDirSetup<'_> {
         let location = to.location();
         match self.ownership(to)? {
             StoreOwnership::Incoming => Ok(()),
-            StoreOwnership::Unclaimed if !to.has_blobs().map_err(access(location))? => {
+            StoreOwnership::Unclaimed if !to.has_blobs().map_err(access_error(location))? => {
                 check_unused(to)?;
-                mark_incoming(to, self.group).map_err(access(location))
+                mark_incoming(to, self.group).map_err(access_error(location))
             }
-            _ => {
-                Err(SharedBlobDirError::Twice { own: from.to_string(), dir: location.to_string() })
-            }
+            _ => Err(SharedBlobDirError::Twice {
+                local: from.to_string(),
+                dir: location.to_string(),
+            }),
         }
     }
 
@@ -266,21 +283,22 @@ impl SharedDirSetup<'_> {
 
     /// Completes a move by marking `files` as the cluster's blob store.
     pub fn finish(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
-        mark_owned(files, self.group, self.move_number).map_err(access(files.location()))
+        mark_owned(files, self.group, self.move_number).map_err(access_error(files.location()))
     }
 }
 
 /// Returns the path to which a coordinator's local blobs are renamed after a migration. They are no
 /// longer needed.
-pub fn moved(home: &Path) -> PathBuf {
-    store_dir(home).with_extension("moved")
+pub fn moved(data_dir: &Path) -> PathBuf {
+    store_dir(data_dir).with_extension("moved")
 }
 
-/// Returns whether `before` was written to after `files` was copied from it. An unreadable store
+/// Returns whether `previous` was written to after `files` was copied from it. An unreadable store
 /// counts as having nothing newer.
-fn is_older(files: &StoreFiles, before: &BlobLocation) -> bool {
-    let there = StoreFiles::from_environment(before).and_then(|before| before.last_term());
-    matches!((files.last_term(), there), (Ok(here), Ok(there)) if there > here)
+fn is_older(files: &StoreFiles, previous: &BlobLocation) -> bool {
+    let previous_term =
+        StoreFiles::from_environment(previous).and_then(|previous| previous.last_term());
+    matches!((files.last_term(), previous_term), (Ok(term), Ok(previous_term)) if previous_term > term)
 }
 
 #[cfg(test)]
@@ -409,7 +427,7 @@ mod tests {
         remember(&home, &at(&small)).expect("written");
         sharer.settle(&files(&large)).expect("they are copied");
         assert_eq!(remembered(&home).expect("read"), Some(at(&large)));
-        assert!(large.join(PROJECTS).exists() && !store_dir(&home).exists());
+        assert!(large.join(PROJECTS_DIR).exists() && !store_dir(&home).exists());
     }
 
     #[test]

@@ -40,12 +40,15 @@ pub(crate) enum StoreOwnership {
     Unclaimed,
 }
 
-pub(crate) fn ownership(files: &StoreFiles, group: &str) -> Result<StoreOwnership, StoreError> {
+pub(crate) fn ownership(
+    files: &StoreFiles,
+    cluster_id: &str,
+) -> Result<StoreOwnership, StoreError> {
     // Another coordinator may replace the second marker with the first between two reads.
     for name in [OWNER, INCOMING_OWNER, OWNER] {
-        let Some(found) = files.get(name)? else { continue };
-        return Ok(match String::from_utf8_lossy(&found).trim() {
-            found if found != group => StoreOwnership::Other(found.chars().take(64).collect()),
+        let Some(marker) = files.get(name)? else { continue };
+        return Ok(match String::from_utf8_lossy(&marker).trim() {
+            owner if owner != cluster_id => StoreOwnership::Other(owner.chars().take(64).collect()),
             _ if name == OWNER => StoreOwnership::Ours,
             _ => StoreOwnership::Incoming,
         });
@@ -60,16 +63,21 @@ pub(crate) fn foreign_entry(files: &StoreFiles) -> Result<Option<String>, StoreE
 }
 
 /// Marks the store as the target of a copy.
-pub(crate) fn mark_incoming(files: &StoreFiles, group: &str) -> Result<(), StoreError> {
-    files.put(INCOMING_OWNER, format!("{group}\n"))
+pub(crate) fn mark_incoming(files: &StoreFiles, cluster_id: &str) -> Result<(), StoreError> {
+    files.put(INCOMING_OWNER, format!("{cluster_id}\n"))
 }
 
 /// Marks the store as complete. Several coordinators may do this at once.
-pub(crate) fn mark_owned(files: &StoreFiles, group: &str, number: u64) -> Result<(), StoreError> {
+pub(crate) fn mark_owned(
+    files: &StoreFiles,
+    cluster_id: &str,
+    number: u64,
+) -> Result<(), StoreError> {
     if number > move_number(files)? {
         files.put(MOVE_NUMBER, format!("{number}\n"))?;
     }
-    files.put(OWNER, format!("{group}\n"))?;
+    files.put(OWNER, format!("{cluster_id}\n"))?;
+
     // Best effort: the staging directory is no longer read.
     match files.location().folder() {
         Some(dir) => drop(fs_err::remove_dir_all(dir.join(INCOMING_DIR))),
@@ -80,13 +88,13 @@ pub(crate) fn mark_owned(files: &StoreFiles, group: &str, number: u64) -> Result
 
 /// Returns the number of the move that filled the store, or 0 if there was none.
 pub fn move_number(files: &StoreFiles) -> Result<u64, StoreError> {
-    let found = files.get(MOVE_NUMBER)?;
-    Ok(found.and_then(|text| String::from_utf8_lossy(&text).trim().parse().ok()).unwrap_or(0))
+    let marker = files.get(MOVE_NUMBER)?;
+    Ok(marker.and_then(|text| String::from_utf8_lossy(&text).trim().parse().ok()).unwrap_or(0))
 }
 
-/// Returns whether the store belongs to cluster `group` and is complete.
-pub fn is_owned_by(files: &StoreFiles, group: &str) -> Result<bool, StoreError> {
-    Ok(ownership(files, group)? == StoreOwnership::Ours)
+/// Returns whether the store belongs to cluster `cluster_id` and is complete.
+pub fn is_owned_by(files: &StoreFiles, cluster_id: &str) -> Result<bool, StoreError> {
+    Ok(ownership(files, cluster_id)? == StoreOwnership::Ours)
 }
 
 /// Returns whether `dir` is marked as some cluster's blob directory. If an expected marker is

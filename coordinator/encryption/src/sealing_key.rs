@@ -27,24 +27,25 @@ impl KeyMaterial {
     }
 
     fn id(&self) -> String {
-        hex::encode(&self.derived("id")[..8])
+        hex::encode(&self.derive_subkey("id")[..8])
     }
 
-    fn derived(&self, what: &str) -> [u8; 32] {
-        blake3::derive_key(&format!("runyard 2026-12-17 backups: {what}"), &self.0)
+    fn derive_subkey(&self, purpose: &str) -> [u8; 32] {
+        blake3::derive_key(&format!("runyard 2026-12-17 backups: {purpose}"), &self.0)
     }
 
     fn cipher(&self) -> Result<LessSafeKey, EncryptionKeyError> {
-        let key = UnboundKey::new(&CHACHA20_POLY1305, &self.derived("secrets"));
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &self.derive_subkey("secrets"));
         Ok(LessSafeKey::new(key.map_err(|_| EncryptionKeyError)?))
     }
 
-    fn open(&self, group: &str, sealed: &[u8]) -> Option<Vec<u8>> {
-        let (nonce, sealed) = sealed.split_first_chunk::<NONCE_LEN>()?;
-        let (mut secret, aad) = (sealed.to_vec(), Aad::from(group.as_bytes()));
+    fn decrypt(&self, cluster_id: &str, ciphertext: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, ciphertext) = ciphertext.split_first_chunk::<NONCE_LEN>()?;
+        let mut secret = ciphertext.to_vec();
+        let aad = Aad::from(cluster_id.as_bytes());
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let opened = self.cipher().ok()?.open_in_place(nonce, aad, &mut secret).ok()?;
-        Some(opened.to_vec())
+        let plaintext = self.cipher().ok()?.open_in_place(nonce, aad, &mut secret).ok()?;
+        Some(plaintext.to_vec())
     }
 }
 
@@ -52,9 +53,9 @@ impl KeyMaterial {
 /// includes the keys that it replaced, so data encrypted with them can still be decrypted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EncryptionKey {
-    own: KeyMaterial,
+    current: KeyMaterial,
     /// Previous keys, newest first. Each key rotation adds one.
-    before: Vec<KeyMaterial>,
+    previous: Vec<KeyMaterial>,
 }
 
 impl fmt::Debug for EncryptionKey {
@@ -64,8 +65,8 @@ impl fmt::Debug for EncryptionKey {
 }
 
 impl From<KeyMaterial> for EncryptionKey {
-    fn from(own: KeyMaterial) -> Self {
-        Self { own, before: Vec::new() }
+    fn from(current: KeyMaterial) -> Self {
+        Self { current, previous: Vec::new() }
     }
 }
 
@@ -83,77 +84,86 @@ impl EncryptionKey {
 
     /// Parses the key file format.
     pub fn parse(text: &str) -> Option<Self> {
-        let all: Option<Vec<KeyMaterial>> = text.trim().lines().map(KeyMaterial::parse).collect();
-        let mut all = all?.into_iter();
-        Some(Self { own: all.next()?, before: all.collect() })
+        let keys: Option<Vec<KeyMaterial>> = text.trim().lines().map(KeyMaterial::parse).collect();
+        let mut keys = keys?.into_iter();
+        Some(Self { current: keys.next()?, previous: keys.collect() })
     }
 
     /// Serializes the key for a key file or a joining coordinator: one hex line for the current key
     /// and one for each previous key.
     pub fn expose(&self) -> String {
-        let all: Vec<String> = self.all().map(|one| hex::encode(one.0)).collect();
-        all.join("\n")
+        let lines: Vec<String> = self.materials().map(|material| hex::encode(material.0)).collect();
+        lines.join("\n")
     }
 
-    fn all(&self) -> impl Iterator<Item = &KeyMaterial> {
-        std::iter::once(&self.own).chain(&self.before)
+    fn materials(&self) -> impl Iterator<Item = &KeyMaterial> {
+        std::iter::once(&self.current).chain(&self.previous)
     }
 
     /// Returns the current key without the previous ones.
     pub fn alone(&self) -> Self {
-        self.own.clone().into()
+        self.current.clone().into()
     }
 
     /// Returns an identifier for the key that does not reveal it.
     pub fn id(&self) -> String {
-        self.own.id()
+        self.current.id()
     }
 
     /// Returns the current or previous key with this ID, without any other keys.
     pub fn named(&self, id: &str) -> Option<Self> {
-        self.all().find(|one| one.id() == id).cloned().map(Self::from)
+        self.materials().find(|material| material.id() == id).cloned().map(Self::from)
     }
 
     /// Derives subkeys for another cipher: one from the current key, then one from each previous
     /// key.
     pub(crate) fn derive(&self, context: &str) -> impl Iterator<Item = [u8; 32]> {
-        self.all().map(move |one| blake3::derive_key(context, hex::encode(one.0).as_bytes()))
+        self.materials()
+            .map(move |material| blake3::derive_key(context, hex::encode(material.0).as_bytes()))
     }
 
-    /// Encrypts `secret` with the current key, bound to the cluster ID `group`.
-    pub fn seal(&self, group: &str, secret: &[u8]) -> Result<Vec<u8>, EncryptionKeyError> {
+    /// Encrypts `secret` with the current key, bound to `cluster_id`.
+    pub fn seal(&self, cluster_id: &str, secret: &[u8]) -> Result<Vec<u8>, EncryptionKeyError> {
         let mut nonce = [0; NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).map_err(|_| EncryptionKeyError)?;
-        let (mut sealed, aad) = (secret.to_vec(), Aad::from(group.as_bytes()));
-        self.own
+
+        let mut ciphertext = secret.to_vec();
+        let aad = Aad::from(cluster_id.as_bytes());
+        self.current
             .cipher()?
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed)
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut ciphertext)
             .map_err(|_| EncryptionKeyError)?;
-        Ok([nonce.as_slice(), &sealed].concat())
+        Ok([nonce.as_slice(), &ciphertext].concat())
     }
 
-    /// Decrypts a secret. Returns `None` unless it was encrypted for the cluster `group` with the
+    /// Decrypts a secret. Returns `None` unless it was encrypted for the cluster `cluster_id` with the
     /// current key or a previous one.
-    pub fn open(&self, group: &str, sealed: &[u8]) -> Option<Vec<u8>> {
-        self.all().find_map(|one| one.open(group, sealed))
+    pub fn open(&self, cluster_id: &str, ciphertext: &[u8]) -> Option<Vec<u8>> {
+        self.materials().find_map(|material| material.decrypt(cluster_id, ciphertext))
     }
 
     /// Rotates the key. Returns the new key, and the new key wrapped (encrypted) with this one for
     /// distribution to the holders of this key.
-    pub fn replaced(&self, group: &str) -> Result<(Self, Vec<u8>), EncryptionKeyError> {
+    pub fn replaced(&self, cluster_id: &str) -> Result<(Self, Vec<u8>), EncryptionKeyError> {
         let next = KeyMaterial::generate()?;
-        let handed_on = self.seal(&handed_on(group), &next.0)?;
-        Ok((self.clone().with_next_key(next), handed_on))
+        let wrapped = self.seal(&wrapped_key_context(cluster_id), &next.0)?;
+        Ok((self.clone().with_next_key(next), wrapped))
     }
 
     /// Applies a sequence of wrapped keys from rotations, oldest first, and returns the newest key,
     /// which is this key if the sequence is empty. Returns `None` if the newest key cannot be
     /// unwrapped because an intermediate key is missing.
-    pub fn follow<'a>(&self, group: &str, all: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
-        let (mut key, mut is_newest) = (self.clone(), true);
-        for sealed in all {
-            let next: Option<[u8; 32]> =
-                key.open(&handed_on(group), sealed).and_then(|next| next.try_into().ok());
+    pub fn follow<'a>(
+        &self,
+        cluster_id: &str,
+        wrapped_keys: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Option<Self> {
+        let mut key = self.clone();
+        let mut is_newest = true;
+        for ciphertext in wrapped_keys {
+            let next: Option<[u8; 32]> = key
+                .open(&wrapped_key_context(cluster_id), ciphertext)
+                .and_then(|next| next.try_into().ok());
             is_newest = next.is_some();
             if let Some(next) = next {
                 key = key.with_next_key(KeyMaterial(next));
@@ -163,29 +173,29 @@ impl EncryptionKey {
     }
 
     fn with_next_key(self, next: KeyMaterial) -> Self {
-        if self.all().any(|known| *known == next) {
+        if self.materials().any(|material| *material == next) {
             return self;
         }
-        let before = std::iter::once(self.own).chain(self.before).collect();
-        Self { own: next, before }
+        let previous = std::iter::once(self.current).chain(self.previous).collect();
+        Self { current: next, previous }
     }
 
     /// Derives a hexadecimal secret for `subject`, which reveals neither this key nor the secret of
     /// another subject.
     pub fn derive_token(&self, subject: &str) -> String {
-        blake3::keyed_hash(&self.own.derived("tokens"), subject.as_bytes()).to_string()
+        blake3::keyed_hash(&self.current.derive_subkey("tokens"), subject.as_bytes()).to_string()
     }
 
     /// Computes a MAC of `digest` under the current key.
     pub fn compute_mac(&self, digest: &blake3::Hash) -> blake3::Hash {
-        blake3::keyed_hash(&self.own.derived("files"), digest.as_bytes())
+        blake3::keyed_hash(&self.current.derive_subkey("files"), digest.as_bytes())
     }
 }
 
 /// Returns the associated data for a wrapped key, so that no other encrypted secret can pass as
 /// one.
-fn handed_on(group: &str) -> String {
-    format!("{group}: the next sealing key")
+fn wrapped_key_context(cluster_id: &str) -> String {
+    format!("{cluster_id}: the next sealing key")
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ fn ciphers(key: &EncryptionKey) -> impl Iterator<Item = XChaCha20Poly1305> {
 
 /// Returns the associated data that binds a ciphertext to its project and name, so that it fails to
 /// decrypt if moved elsewhere in the state.
-fn place(project: &ProjectName, name: &SecretName) -> Vec<u8> {
+fn associated_data(project: &ProjectName, name: &SecretName) -> Vec<u8> {
     // Unambiguous, because neither name can contain `/`.
     format!("{project}/{name}").into_bytes()
 }
@@ -60,10 +60,10 @@ pub fn encrypt_secret_with_nonce(
     name: &SecretName,
     value: &[u8],
 ) -> Result<Ciphertext, EncryptError> {
-    let payload = Payload { msg: value, aad: &place(project, name) };
+    let payload = Payload { msg: value, aad: &associated_data(project, name) };
     let cipher = ciphers(key).next().ok_or(EncryptError)?;
-    let sealed = cipher.encrypt(&XNonce::from(nonce), payload).map_err(|_| EncryptError)?;
-    Ok(Ciphertext([nonce.as_slice(), &sealed].concat()))
+    let ciphertext = cipher.encrypt(&XNonce::from(nonce), payload).map_err(|_| EncryptError)?;
+    Ok(Ciphertext([nonce.as_slice(), &ciphertext].concat()))
 }
 
 /// Decrypts a secret's value. Returns `None` unless it was encrypted for this project and name with
@@ -72,11 +72,11 @@ pub fn decrypt_secret(
     key: &EncryptionKey,
     project: &ProjectName,
     name: &SecretName,
-    sealed: &Ciphertext,
+    ciphertext: &Ciphertext,
 ) -> Option<Vec<u8>> {
-    let (nonce, sealed) = sealed.0.split_first_chunk::<NONCE_BYTES>()?;
-    let place = place(project, name);
-    let payload = || Payload { msg: sealed, aad: &place };
+    let (nonce, ciphertext) = ciphertext.0.split_first_chunk::<NONCE_BYTES>()?;
+    let associated_data = associated_data(project, name);
+    let payload = || Payload { msg: ciphertext, aad: &associated_data };
     ciphers(key).find_map(|cipher| cipher.decrypt(&XNonce::from(*nonce), payload()).ok())
 }
 

@@ -23,27 +23,27 @@ pub struct CaSet {
     pub revision: u64,
     /// The CA that issues the coordinators' certificates.
     pub shown: Ca,
-    /// The CA that is to replace `shown`.
+    /// The CA that is to replace the current one.
     pub next: Option<Ca>,
-    /// The CA that `shown` replaced.
+    /// The CA that the current one replaced.
     pub last: Option<Ca>,
 }
 
 impl CaSet {
-    pub fn alone(shown: Ca) -> Self {
-        Self { revision: 0, shown, next: None, last: None }
+    pub fn alone(ca: Ca) -> Self {
+        Self { revision: 0, shown: ca, next: None, last: None }
     }
 
-    /// Loads the CAs that were last persisted in `dir`, or returns `first` alone if there are none.
+    /// Loads the CAs that were last persisted in `dir`, or returns `initial` alone if there are none.
     pub fn kept(
         dir: &Path,
-        first: Ca,
-        group: &str,
+        initial: Ca,
+        cluster_id: &str,
         key: &EncryptionKey,
     ) -> Result<Self, CaSetError> {
         match directory::load_ca_bundle(dir)? {
-            Some(known) => Self::open(&known, group, key),
-            None => Ok(Self::alone(first)),
+            Some(bundle) => Self::open(&bundle, cluster_id, key),
+            None => Ok(Self::alone(initial)),
         }
     }
 
@@ -55,35 +55,36 @@ impl CaSet {
         &self,
         state: &State,
         dir: &Path,
-        group: &str,
+        cluster_id: &str,
         key: &EncryptionKey,
     ) -> Result<Option<Self>, CaSetError> {
-        let Some(known) = self.newer_ca_bundle(state) else { return Ok(None) };
-        let newer = Self::open(known, group, key)?;
-        directory::save_ca_bundle(dir, known)?;
+        let Some(bundle) = self.newer_ca_bundle(state) else { return Ok(None) };
+        let newer = Self::open(bundle, cluster_id, key)?;
+        directory::save_ca_bundle(dir, bundle)?;
         Ok(Some(newer))
     }
 
     /// Returns the state's CA bundle if it is newer than this set. A coordinator that has just
     /// restarted or joined may be ahead of its own state.
     pub fn newer_ca_bundle<'a>(&self, state: &'a State) -> Option<&'a entity::CaBundle> {
-        state.authorities.as_deref().filter(|known| known.revision > self.revision)
+        state.authorities.as_deref().filter(|bundle| bundle.revision > self.revision)
     }
 
     pub(crate) fn open(
-        known: &entity::CaBundle,
-        group: &str,
+        bundle: &entity::CaBundle,
+        cluster_id: &str,
         key: &EncryptionKey,
     ) -> Result<Self, CaSetError> {
-        let open = |one: &entity::StoredCa| {
-            let opened = key.open(group, &one.key.0).ok_or(CaSetError::Sealed)?;
-            Ca::from_pem(&one.certificates, &opened).map_err(|_| CaSetError::Sealed)
+        let decrypt = |stored: &entity::StoredCa| {
+            let key_der = key.open(cluster_id, &stored.key.0).ok_or(CaSetError::Sealed)?;
+            Ca::from_pem(&stored.certificates, &key_der).map_err(|_| CaSetError::Sealed)
         };
+
         Ok(Self {
-            revision: known.revision,
-            shown: open(&known.shown)?,
-            next: known.next.as_ref().map(open).transpose()?,
-            last: known.last.as_ref().map(open).transpose()?,
+            revision: bundle.revision,
+            shown: decrypt(&bundle.shown)?,
+            next: bundle.next.as_ref().map(decrypt).transpose()?,
+            last: bundle.last.as_ref().map(decrypt).transpose()?,
         })
     }
 
@@ -120,6 +121,7 @@ impl CaSet {
                  cluster's CA"
             );
         }
+
         let identity = self.shown.issue_server(&permitted, now)?;
         Ok(TlsIdentity { client_roots: self.certificates(), ..identity })
     }

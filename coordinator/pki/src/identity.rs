@@ -24,18 +24,21 @@ impl ClusterIdentity {
     /// Returns the addresses at which users and agents reach the cluster, this coordinator's first.
     pub fn cluster_addresses(&self, state: &State) -> Vec<String> {
         let peers = state.peers.values().filter(|peer| !peer.removed);
-        let mut all = self.addresses.clone();
+        let mut addresses = self.addresses.clone();
         // Skip a peer's loopback address, which leads elsewhere from other hosts, unless it is the
         // peer's only address.
-        let is_way = |peer: &Peer, address: &str| {
+        let is_routable = |peer: &Peer, address: &str| {
             peer.addresses.len() == 1 || !address.starts_with("127.0.0.1:")
         };
-        for (peer, address) in peers.flat_map(|p| p.addresses.iter().map(move |a| (p, a))) {
-            if is_way(peer, address) && !all.contains(address) {
-                all.push(address.clone());
+
+        for (peer, address) in
+            peers.flat_map(|peer| peer.addresses.iter().map(move |address| (peer, address)))
+        {
+            if is_routable(peer, address) && !addresses.contains(address) {
+                addresses.push(address.clone());
             }
         }
-        all
+        addresses
     }
 
     /// Returns the CAs that this coordinator currently uses.
@@ -46,13 +49,13 @@ impl ClusterIdentity {
     /// Returns the CAs of `state` if they are newer than those that this coordinator uses, and the
     /// current ones otherwise.
     pub fn ca_set_for_state(&self, state: &State) -> Result<Arc<CaSet>, CaSetError> {
-        let held = self.authorities();
-        match held.newer_ca_bundle(state) {
-            Some(known) => {
+        let current = self.authorities();
+        match current.newer_ca_bundle(state) {
+            Some(bundle) => {
                 let key = self.encryption_key_for_state(state)?;
-                CaSet::open(known, &self.id, &key).map(Arc::new)
+                CaSet::open(bundle, &self.id, &key).map(Arc::new)
             }
-            None => Ok(held),
+            None => Ok(current),
         }
     }
 
@@ -68,9 +71,9 @@ impl ClusterIdentity {
     pub fn seal(&self, state: &State, ca: &Ca) -> Result<entity::StoredCa, tonic::Status> {
         let key = self.encryption_key_for_state(state);
         let key = key.map_err(|error| tonic::Status::internal(error_chain(&error)))?;
-        let key = key.seal(&self.id, ca.key_der());
-        let key = key.map_err(|error| tonic::Status::internal(error.to_string()))?;
-        Ok(entity::StoredCa { certificates: ca.to_pem(), key: Ciphertext(key) })
+        let encrypted = key.seal(&self.id, ca.key_der());
+        let encrypted = encrypted.map_err(|error| tonic::Status::internal(error.to_string()))?;
+        Ok(entity::StoredCa { certificates: ca.to_pem(), key: Ciphertext(encrypted) })
     }
 }
 
@@ -82,11 +85,14 @@ pub struct ClusterIdentity {
     /// The key that encrypts stored secrets and backups; see
     /// [`encryption_key_for_state`](Self::encryption_key_for_state).
     pub sealer: EncryptionKeyStore,
+    /// The cluster's ID.
     pub id: String,
+    /// This coordinator's ID.
     pub peer: u64,
     pub generation: u64,
     /// The addresses at which users and agents reach this coordinator.
     pub addresses: Vec<String>,
+    /// The URL of the web UI on this coordinator.
     pub page: String,
     /// The binary to run for computing a gate's statistics: this process's own executable.
     pub program: PathBuf,

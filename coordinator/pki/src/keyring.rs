@@ -13,7 +13,7 @@ use crate::error::CaSetError;
 /// Holds the encryption key, and the state's key number that it was last checked against.
 #[derive(Debug)]
 pub struct EncryptionKeyStore {
-    held: Mutex<(u64, Arc<EncryptionKey>)>,
+    current: Mutex<(u64, Arc<EncryptionKey>)>,
     /// The coordinator's data directory.
     dir: PathBuf,
 }
@@ -21,19 +21,24 @@ pub struct EncryptionKeyStore {
 impl EncryptionKeyStore {
     /// Creates the store from the key that was loaded from `dir`.
     pub fn new(key: EncryptionKey, dir: PathBuf) -> Self {
-        Self { held: Mutex::new((0, key.into())), dir }
+        Self { current: Mutex::new((0, key.into())), dir }
     }
 
     /// Returns the key that `state` uses, or a newer one. A new key is persisted before it is
     /// returned, because other persisted data may be encrypted with it.
-    pub fn key_of(&self, group: &str, state: &State) -> Result<Arc<EncryptionKey>, CaSetError> {
+    pub fn key_of(
+        &self,
+        cluster_id: &str,
+        state: &State,
+    ) -> Result<Arc<EncryptionKey>, CaSetError> {
         // Write the file under the lock, or an older key could overwrite a newer one. This happens
         // only once per key.
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        let (number, key) = &mut *held;
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let (number, key) = &mut *current;
+
         if let Some(keys) = state.sealing.as_deref().filter(|keys| keys.number > *number) {
-            let handed_on = keys.handed_on.iter().map(|one| one.0.as_slice());
-            let newest = key.follow(group, handed_on).ok_or(CaSetError::OtherKey)?;
+            let wrapped_keys = keys.handed_on.iter().map(|wrapped| wrapped.0.as_slice());
+            let newest = key.follow(cluster_id, wrapped_keys).ok_or(CaSetError::OtherKey)?;
             if newest != **key {
                 directory::save_encryption_key(&self.dir, &newest)?;
                 *key = newest.into();

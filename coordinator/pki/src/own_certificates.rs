@@ -23,8 +23,8 @@ pub struct LocalCertificates(watch::Sender<LocalCertificatesState>);
 #[derive(Debug, Default)]
 struct LocalCertificatesState {
     /// Number of renewal requests so far.
-    asked: u64,
-    held: BTreeMap<&'static str, CertificateStatus>,
+    requests: u64,
+    statuses: BTreeMap<&'static str, CertificateStatus>,
 }
 
 /// The status of one certificate.
@@ -45,18 +45,21 @@ pub struct CertificateStatus {
 
 impl LocalCertificates {
     /// Records the expiry and renewal outcome of the certificate of this kind.
-    pub fn note(&self, kind: &'static str, held: CertificateStatus) {
-        self.0.send_modify(|known| drop(known.held.insert(kind, held)));
+    pub fn note(&self, kind: &'static str, status: CertificateStatus) {
+        self.0.send_modify(|state| drop(state.statuses.insert(kind, status)));
     }
 
-    /// Waits until there are more than `answered` renewal requests, and returns their number.
+    /// Waits until there are more than `handled` renewal requests, and returns their number.
     ///
     /// # Cancel safety
     /// Cancel-safe: it only observes a watch channel.
-    pub async fn asked(&self, answered: u64) -> u64 {
-        let mut known = self.0.subscribe();
+    pub async fn asked(&self, handled: u64) -> u64 {
+        let mut changes = self.0.subscribe();
         // This cannot fail, because `self` owns the sender.
-        known.wait_for(|known| known.asked > answered).await.map_or(answered, |known| known.asked)
+        changes
+            .wait_for(|state| state.requests > handled)
+            .await
+            .map_or(handled, |state| state.requests)
     }
 
     /// Requests renewal of all certificates and waits for it. Returns the earliest expiry time of
@@ -65,40 +68,49 @@ impl LocalCertificates {
     /// # Errors
     /// Returns the reason if a renewal failed or timed out.
     pub async fn renew(&self) -> Result<u64, String> {
-        let mut known = self.0.subscribe();
-        self.0.send_modify(|known| known.asked += 1);
-        let asked = self.0.borrow().asked;
-        let is_made =
-            |known: &LocalCertificatesState| known.held.values().all(|held| held.answers >= asked);
-        let made = timeout(RENEWAL_TIMEOUT, known.wait_for(is_made)).await;
-        let Ok(Ok(known)) = made else {
+        let mut changes = self.0.subscribe();
+        self.0.send_modify(|state| state.requests += 1);
+        let requests = self.0.borrow().requests;
+
+        let is_handled = |state: &LocalCertificatesState| {
+            state.statuses.values().all(|status| status.answers >= requests)
+        };
+        let result = timeout(RENEWAL_TIMEOUT, changes.wait_for(is_handled)).await;
+        let Ok(Ok(state)) = result else {
             return Err(format!("timed out after {RENEWAL_TIMEOUT:?}; try again"));
         };
-        match known.held.values().find_map(|held| held.trouble.clone()) {
-            Some(trouble) => Err(trouble),
-            None => Ok(known.held.values().map(|held| held.until_ms).min().unwrap_or_default()),
+
+        match state.statuses.values().find_map(|status| status.trouble.clone()) {
+            Some(error) => Err(error),
+            None => {
+                Ok(state.statuses.values().map(|status| status.until_ms).min().unwrap_or_default())
+            }
         }
     }
 
     pub fn all(&self) -> BTreeMap<&'static str, CertificateStatus> {
-        self.0.borrow().held.clone()
+        self.0.borrow().statuses.clone()
     }
 
     /// Returns the certificates that this coordinator presents, for a listing of all certificates.
     pub fn shown(&self) -> ShownCertificates {
-        let held = self.all();
-        let mut authorities = held.values().map(|held| held.trusted.clone());
-        let mut everywhere = authorities.next().unwrap_or_default();
-        for others in authorities {
-            everywhere.retain(|pin| others.contains(pin));
+        let statuses = self.all();
+        let mut trusted_sets = statuses.values().map(|status| status.trusted.clone());
+        let mut trusted_everywhere = trusted_sets.next().unwrap_or_default();
+        for trusted in trusted_sets {
+            trusted_everywhere.retain(|pin| trusted.contains(pin));
         }
-        let shown = |(kind, held): (&'static str, CertificateStatus)| Certificate {
+
+        let to_message = |(kind, status): (&'static str, CertificateStatus)| Certificate {
             kind: if kind == PEERS { "peer" } else { "coordinator" }.into(),
-            fingerprint: held.fingerprint,
-            until_ms: held.until_ms,
-            authority: held.authority,
+            fingerprint: status.fingerprint,
+            until_ms: status.until_ms,
+            authority: status.authority,
             ..Certificate::default()
         };
-        ShownCertificates { items: held.into_iter().map(shown).collect(), authorities: everywhere }
+        ShownCertificates {
+            items: statuses.into_iter().map(to_message).collect(),
+            authorities: trusted_everywhere,
+        }
     }
 }

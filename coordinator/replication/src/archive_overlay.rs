@@ -15,12 +15,12 @@ pub struct ArchivedRunOverlay {
     /// Replicas with all of their archived attempts, from the first one on.
     replicas: Vec<Task>,
     /// Cache of the last view that the overlay was applied to.
-    made: Mutex<Option<Arc<StateView>>>,
+    cached_view: Mutex<Option<Arc<StateView>>>,
 }
 
 impl ArchivedRunOverlay {
     pub fn new(run: Option<(Arc<Run>, Vec<Arc<Task>>)>, replicas: Vec<Task>) -> Self {
-        Self { run, replicas, made: Mutex::default() }
+        Self { run, replicas, cached_view: Mutex::default() }
     }
 
     /// Returns `view` with the missing run and replicas added.
@@ -30,10 +30,14 @@ impl ArchivedRunOverlay {
         if run.is_none() && self.replicas.is_empty() {
             return view;
         }
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(made) = made.as_ref().filter(|made| made.index == view.index) {
-            return Arc::clone(made);
+
+        let mut cached_view = self.cached_view.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached_view) =
+            cached_view.as_ref().filter(|cached_view| cached_view.index == view.index)
+        {
+            return Arc::clone(cached_view);
         }
+
         let mut state = State::clone(&view.state);
         if let Some((run, tasks)) = run {
             for task in tasks {
@@ -41,22 +45,26 @@ impl ArchivedRunOverlay {
             }
             state.runs.insert_mut((run.project.clone(), run.name.clone()), Arc::clone(run));
         }
-        for past in &self.replicas {
-            if let Some(whole) = whole(past, state.tasks.get(&past.key)) {
-                state.tasks.insert_mut(past.key.clone(), Arc::new(whole));
+        for archived in &self.replicas {
+            if let Some(merged) = merge_attempts(archived, state.tasks.get(&archived.key)) {
+                state.tasks.insert_mut(archived.key.clone(), Arc::new(merged));
             }
         }
-        Arc::clone(made.insert(Arc::new(StateView { index: view.index, state: Arc::new(state) })))
+
+        Arc::clone(
+            cached_view.insert(Arc::new(StateView { index: view.index, state: Arc::new(state) })),
+        )
     }
 }
 
 /// Merges a replica's archived and current attempts. Returns `None` if more attempts were archived
 /// since the archive was read; the replica is then shown without its archived attempts.
-fn whole(past: &Task, now: Option<&Arc<Task>>) -> Option<Task> {
-    let Some(now) = now else { return Some(past.clone()) };
-    let last = now.earlier.as_ref()?.attempts;
-    let gone = past.attempts.iter().position(|attempt| attempt.number == last)?;
-    let mut attempts = past.attempts[..=gone].to_vec();
-    attempts.extend_from_slice(&now.attempts);
-    Some(Task { attempts, earlier: None, ..Task::clone(now) })
+fn merge_attempts(archived: &Task, current: Option<&Arc<Task>>) -> Option<Task> {
+    let Some(current) = current else { return Some(archived.clone()) };
+    let last_archived = current.earlier.as_ref()?.attempts;
+    let last_index =
+        archived.attempts.iter().position(|attempt| attempt.number == last_archived)?;
+    let mut attempts = archived.attempts[..=last_index].to_vec();
+    attempts.extend_from_slice(&current.attempts);
+    Some(Task { attempts, earlier: None, ..Task::clone(current) })
 }

@@ -46,7 +46,7 @@ pub(crate) struct ProposalBatcher(Mutex<ProposalQueue>);
 struct ProposalQueue {
     waiting: VecDeque<QueuedProposal>,
     bytes: usize,
-    under_way: usize,
+    entries_in_flight: usize,
 }
 
 impl ProposalBatcher {
@@ -55,43 +55,51 @@ impl ProposalBatcher {
     }
 
     /// Enqueues a proposal. Returns `true` if it acquired an in-flight slot; the caller must then
-    /// call [`next`](Self::next) until it returns an empty batch. Fails with `Busy` if the queue is
-    /// full.
-    pub(crate) fn add(&self, caller: QueuedProposal) -> Result<bool, ProposeError> {
-        let (mut queue, bytes) = (self.queue(), caller.bytes());
+    /// dequeue batches until one is empty. Fails with `Busy` if the queue is full.
+    pub(crate) fn add(&self, proposal: QueuedProposal) -> Result<bool, ProposeError> {
+        let mut queue = self.queue();
+        let bytes = proposal.bytes();
         let is_full = queue.waiting.len() >= WAITING_MAX || queue.bytes + bytes > WAITING_BYTES_MAX;
         if is_full && !queue.waiting.is_empty() {
             return Err(ProposeError::Busy);
         }
+
         queue.bytes += bytes;
-        queue.waiting.push_back(caller);
-        let may_begin = queue.under_way < ENTRIES_MAX;
-        queue.under_way += usize::from(may_begin);
-        Ok(may_begin)
+        queue.waiting.push_back(proposal);
+        let has_slot = queue.entries_in_flight < ENTRIES_MAX;
+        queue.entries_in_flight += usize::from(has_slot);
+        Ok(has_slot)
     }
 
     /// Dequeues the proposals for the next entry, in order and up to `bytes_max` in total, although
     /// a single proposal may be larger. An empty result releases the in-flight slot.
     pub(crate) fn next(&self, bytes_max: usize) -> Vec<QueuedProposal> {
-        let (mut queue, mut next, mut left) = (self.queue(), Vec::new(), bytes_max);
-        while let Some(caller) = queue.waiting.pop_front() {
-            let bytes = caller.bytes();
-            let goes_apart = |last: &QueuedProposal| {
-                last.is_alone || caller.is_alone || last.term != caller.term || bytes > left
+        let mut queue = self.queue();
+        let mut batch = Vec::new();
+        let mut free_bytes = bytes_max;
+        while let Some(proposal) = queue.waiting.pop_front() {
+            let bytes = proposal.bytes();
+            let needs_new_entry = |last: &QueuedProposal| {
+                last.is_alone
+                    || proposal.is_alone
+                    || last.term != proposal.term
+                    || bytes > free_bytes
             };
-            if next.last().is_some_and(goes_apart) {
-                queue.waiting.push_front(caller);
+            if batch.last().is_some_and(needs_new_entry) {
+                queue.waiting.push_front(proposal);
                 break;
             }
+
             queue.bytes -= bytes;
             // Drop the proposal if its caller has gone, because the result could not be delivered.
-            if !caller.answer.is_closed() {
-                left = left.saturating_sub(bytes);
-                next.push(caller);
+            if !proposal.answer.is_closed() {
+                free_bytes = free_bytes.saturating_sub(bytes);
+                batch.push(proposal);
             }
         }
-        queue.under_way -= usize::from(next.is_empty());
-        next
+
+        queue.entries_in_flight -= usize::from(batch.is_empty());
+        batch
     }
 
     /// Fails all queued proposals with `error`.
@@ -105,12 +113,13 @@ impl ProposalBatcher {
     }
 }
 
-/// Encodes one log entry with the commands of all `callers`.
-pub(crate) fn entry(min_version: u32, at: EntryTimestamp, callers: &[QueuedProposal]) -> Vec<u8> {
+/// Encodes one log entry with the commands of all `proposals`.
+pub(crate) fn entry(min_version: u32, at: EntryTimestamp, proposals: &[QueuedProposal]) -> Vec<u8> {
     let mut bytes = encode(&Entry { min_version, at, commands: Vec::new() });
-    let commands = || callers.iter().flat_map(|caller| &caller.commands);
+    let commands = || proposals.iter().flat_map(|proposal| &proposal.commands);
     // Allocate exactly, because the entry stays in memory until every member has it.
     bytes.reserve_exact(size_of::<u32>() + commands().map(Vec::len).sum::<usize>());
+
     // The empty command list is the last byte. Replace it with a MessagePack array: its length,
     // then its elements.
     bytes.pop();
@@ -121,19 +130,22 @@ pub(crate) fn entry(min_version: u32, at: EntryTimestamp, callers: &[QueuedPropo
 }
 
 /// Sends each caller the results of its own commands.
-pub(crate) fn answer(callers: Vec<QueuedProposal>, result: Result<Vec<ApplyResult>, ProposeError>) {
+pub(crate) fn answer(
+    proposals: Vec<QueuedProposal>,
+    result: Result<Vec<ApplyResult>, ProposeError>,
+) {
     match result {
         Ok(applied) => {
             let mut applied = applied.into_iter();
-            for caller in callers {
-                let own = applied.by_ref().take(caller.commands.len()).collect();
+            for proposal in proposals {
+                let results = applied.by_ref().take(proposal.commands.len()).collect();
                 // The caller may have gone, which is fine.
-                let _ = caller.answer.send(Ok(own));
+                let _ = proposal.answer.send(Ok(results));
             }
         }
         Err(error) => {
-            for caller in callers {
-                let _ = caller.answer.send(Err(error.clone()));
+            for proposal in proposals {
+                let _ = proposal.answer.send(Err(error.clone()));
             }
         }
     }

@@ -13,9 +13,9 @@ use std::time::Instant;
 pub const OFF_MS_MAX: i64 = 5_000;
 /// Length of a sampling window. Any message may have been delayed, so the least delayed sample in
 /// the window is used.
-const LISTEN_MS: i64 = 2_000;
+const WINDOW_MS: i64 = 2_000;
 /// A peer that has not been seen for this long is ignored.
-const FORGET_MS: i64 = 30_000;
+const EXPIRY_MS: i64 = 30_000;
 
 /// A simultaneous reading of this peer's monotonic and wall clocks.
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +29,7 @@ pub struct ClockReading {
 #[derive(Debug)]
 pub struct ClockSkewDetector {
     started: Instant,
-    heard: Mutex<BTreeMap<u64, PeerClockSample>>,
+    samples: Mutex<BTreeMap<u64, PeerClockSample>>,
 }
 
 /// An estimate of another peer's wall clock, stored as its value when this peer's monotonic clock
@@ -37,27 +37,27 @@ pub struct ClockSkewDetector {
 /// message.
 #[derive(Debug, Clone, Copy)]
 struct PeerClockSample {
-    began_ms: i64,
-    zero_ms: i64,
-    /// `zero_ms` of the previous window. Without it there are too few samples.
-    before: Option<i64>,
+    window_start_ms: i64,
+    wall_at_zero_ms: i64,
+    /// `wall_at_zero_ms` of the previous window. Without it there are too few samples.
+    previous_estimate_ms: Option<i64>,
     is_direct: bool,
     /// When the peer was last seen, directly or through the leader.
-    spoke_ms: i64,
+    last_seen_ms: i64,
 }
 
 impl PeerClockSample {
     /// Returns how far the other clock is ahead of this peer's.
-    fn ahead(&self, now: ClockReading) -> Option<i64> {
-        let is_fresh = now.steady_ms - self.began_ms < FORGET_MS;
-        let zero_ms = self.zero_ms.max(self.before?);
-        is_fresh.then_some(zero_ms + now.steady_ms - now.wall_ms)
+    fn ahead_ms(&self, now: ClockReading) -> Option<i64> {
+        let is_fresh = now.steady_ms - self.window_start_ms < EXPIRY_MS;
+        let wall_at_zero_ms = self.wall_at_zero_ms.max(self.previous_estimate_ms?);
+        is_fresh.then_some(wall_at_zero_ms + now.steady_ms - now.wall_ms)
     }
 }
 
 impl ClockSkewDetector {
     pub(crate) fn new() -> Self {
-        Self { started: Instant::now(), heard: Mutex::default() }
+        Self { started: Instant::now(), samples: Mutex::default() }
     }
 
     pub fn now(&self) -> ClockReading {
@@ -65,8 +65,8 @@ impl ClockSkewDetector {
         ClockReading { steady_ms, wall_ms: runyard_support::wall_ms() as i64 }
     }
 
-    fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, PeerClockSample>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    fn samples(&self) -> MutexGuard<'_, BTreeMap<u64, PeerClockSample>> {
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that a peer's clock read `wall_ms`, as reported by the peer itself or, unless
@@ -74,41 +74,49 @@ impl ClockSkewDetector {
     pub fn note(&self, peer: u64, wall_ms: u64, is_direct: bool, now: ClockReading) -> bool {
         // Older binaries send no clock reading.
         let Some(wall_ms) = i64::try_from(wall_ms).ok().filter(|ms| *ms > 0) else { return false };
-        let zero_ms = wall_ms.saturating_sub(now.steady_ms);
-        let spoke_ms = now.steady_ms;
-        let new =
-            PeerClockSample { began_ms: spoke_ms, zero_ms, before: None, is_direct, spoke_ms };
-        let mut all = self.heard();
-        let heard = all.entry(peer).or_insert(new);
-        heard.spoke_ms = spoke_ms;
-        let age_ms = now.steady_ms - heard.began_ms;
+        let wall_at_zero_ms = wall_ms.saturating_sub(now.steady_ms);
+        let last_seen_ms = now.steady_ms;
+        let new_sample = PeerClockSample {
+            window_start_ms: last_seen_ms,
+            wall_at_zero_ms,
+            previous_estimate_ms: None,
+            is_direct,
+            last_seen_ms,
+        };
+
+        let mut samples = self.samples();
+        let sample = samples.entry(peer).or_insert(new_sample);
+        sample.last_seen_ms = last_seen_ms;
+        let age_ms = now.steady_ms - sample.window_start_ms;
+
         // Ignore the leader's relayed reading of a peer that reports directly, because it is older.
-        if heard.is_direct && !is_direct && age_ms < FORGET_MS {
+        if sample.is_direct && !is_direct && age_ms < EXPIRY_MS {
             return false;
         }
         // Continue the current window, unless the peer has just started to report directly.
-        if age_ms < LISTEN_MS && heard.is_direct >= is_direct {
-            heard.zero_ms = heard.zero_ms.max(zero_ms);
+        if age_ms < WINDOW_MS && sample.is_direct >= is_direct {
+            sample.wall_at_zero_ms = sample.wall_at_zero_ms.max(wall_at_zero_ms);
             return false;
         }
-        let before = (age_ms < FORGET_MS).then_some(heard.zero_ms);
-        *heard = PeerClockSample { before, ..new };
+
+        let previous_estimate_ms = (age_ms < EXPIRY_MS).then_some(sample.wall_at_zero_ms);
+        *sample = PeerClockSample { previous_estimate_ms, ..new_sample };
         true
     }
 
     /// Returns how long ago a peer was last seen, capped at this peer's uptime. This may be up to
     /// 30 seconds too low, because a leader keeps relaying a clock for that long.
     pub fn silence_ms(&self, peer: u64, now: ClockReading) -> u64 {
-        let spoke_ms = self.heard().get(&peer).map(|heard| heard.spoke_ms);
-        (now.steady_ms - spoke_ms.unwrap_or_default()).unsigned_abs()
+        let last_seen_ms = self.samples().get(&peer).map(|sample| sample.last_seen_ms);
+        (now.steady_ms - last_seen_ms.unwrap_or_default()).unsigned_abs()
     }
 
     /// Returns the current wall-clock estimates of the peers that report directly to this one.
     pub fn direct(&self, now: ClockReading) -> Vec<(u64, u64)> {
-        let all = self.heard();
-        let direct = all.iter().filter(|(_, heard)| heard.is_direct);
+        let samples = self.samples();
+        let direct = samples.iter().filter(|(_, sample)| sample.is_direct);
         direct
-            .filter_map(|(peer, heard)| Some((*peer, heard.ahead(now)? + now.wall_ms)))
+            .filter_map(|(peer, sample)| Some((*peer, sample.ahead_ms(now)? + now.wall_ms)))
             .filter_map(|(peer, wall_ms)| Some((peer, u64::try_from(wall_ms).ok()?)))
             .collect()
     }
@@ -116,53 +124,60 @@ impl ClockSkewDetector {
     /// Returns how far this peer's clock is ahead of the others', if a majority of the voters show
     /// it to be wrong.
     pub fn wrong(&self, voters: &[u64], now: ClockReading) -> Option<i64> {
-        let all = self.heard();
-        let others = voters.iter().filter_map(|peer| all.get(peer)?.ahead(now));
-        let mut others: Vec<i64> = others.collect();
-        let before = others.iter().filter(|ahead| **ahead < -OFF_MS_MAX).count();
-        let behind = others.iter().filter(|ahead| **ahead > OFF_MS_MAX).count();
-        let most = voters.len() / 2 + 1;
-        (before >= most || behind >= most).then(|| off(0, &mut others))
+        let samples = self.samples();
+        let offsets = voters.iter().filter_map(|peer| samples.get(peer)?.ahead_ms(now));
+        let mut offsets: Vec<i64> = offsets.collect();
+
+        let slower_count = offsets.iter().filter(|ahead_ms| **ahead_ms < -OFF_MS_MAX).count();
+        let faster_count = offsets.iter().filter(|ahead_ms| **ahead_ms > OFF_MS_MAX).count();
+        let majority = voters.len() / 2 + 1;
+        (slower_count >= majority || faster_count >= majority)
+            .then(|| distance_from_median(0, &mut offsets))
     }
 
     /// Returns how far each clock in the cluster, including this peer's, is ahead of the median of
     /// the others.
-    pub fn offsets(&self, own: u64, now: ClockReading) -> BTreeMap<u64, i64> {
-        let all = self.heard();
-        let others = all.iter().filter_map(|(peer, heard)| Some((*peer, heard.ahead(now)?)));
-        let ahead: BTreeMap<u64, i64> = others.chain([(own, 0)]).collect();
-        drop(all);
-        if ahead.len() < 2 {
+    pub fn offsets(&self, own_id: u64, now: ClockReading) -> BTreeMap<u64, i64> {
+        let samples = self.samples();
+        let peer_offsets =
+            samples.iter().filter_map(|(peer, sample)| Some((*peer, sample.ahead_ms(now)?)));
+        let ahead_ms: BTreeMap<u64, i64> = peer_offsets.chain([(own_id, 0)]).collect();
+        drop(samples);
+        if ahead_ms.len() < 2 {
             return BTreeMap::new();
         }
-        let of = |peer: &u64| {
-            let mut others: Vec<i64> =
-                ahead.iter().filter(|(id, _)| *id != peer).map(|(_, ahead)| *ahead).collect();
-            off(ahead[peer], &mut others)
+
+        let skew_of = |peer: &u64| {
+            let mut other_offsets: Vec<i64> = ahead_ms
+                .iter()
+                .filter(|(id, _)| *id != peer)
+                .map(|(_, ahead_ms)| *ahead_ms)
+                .collect();
+            distance_from_median(ahead_ms[peer], &mut other_offsets)
         };
-        ahead.keys().map(|peer| (*peer, of(peer))).collect()
+        ahead_ms.keys().map(|peer| (*peer, skew_of(peer))).collect()
     }
 }
 
-/// Returns the distance of `own` from the median of `others`. For an even count, any value between
+/// Returns the distance of `offset` from the median of `other_offsets`. For an even count, any value between
 /// the middle two counts as the median.
-fn off(own: i64, others: &mut [i64]) -> i64 {
-    others.sort_unstable();
-    match others.len() {
+fn distance_from_median(offset: i64, other_offsets: &mut [i64]) -> i64 {
+    other_offsets.sort_unstable();
+    match other_offsets.len() {
         0 => 0,
-        len => own - own.clamp(others[(len - 1) / 2], others[len / 2]),
+        len => offset - offset.clamp(other_offsets[(len - 1) / 2], other_offsets[len / 2]),
     }
 }
 
 /// Formats a clock offset for messages.
-pub fn describe_skew(off_ms: i64) -> String {
-    let far = match (off_ms.unsigned_abs() + 500) / 1_000 {
+pub fn describe_skew(skew_ms: i64) -> String {
+    let amount = match (skew_ms.unsigned_abs() + 500) / 1_000 {
         seconds @ ..=119 => format!("{seconds} s"),
         seconds @ ..=7_199 => format!("{} min", (seconds + 30) / 60),
         seconds @ ..=172_799 => format!("{} h", (seconds + 1_800) / 3_600),
         seconds => format!("{} days", (seconds + 43_200) / 86_400),
     };
-    format!("{far} {} the others'", if off_ms < 0 { "behind" } else { "ahead of" })
+    format!("{amount} {} the others'", if skew_ms < 0 { "behind" } else { "ahead of" })
 }
 
 #[cfg(test)]

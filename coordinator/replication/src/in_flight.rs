@@ -13,7 +13,7 @@ pub(crate) struct InFlightEntries(Mutex<EntryNumbers>);
 #[derive(Debug, Default)]
 struct EntryNumbers {
     last: u64,
-    open: BTreeSet<u64>,
+    pending: BTreeSet<u64>,
 }
 
 /// Counts an entry as in flight until it is dropped.
@@ -29,14 +29,14 @@ impl InFlightEntries {
         let mut numbers = self.numbers();
         let number = numbers.last + 1;
         numbers.last = number;
-        numbers.open.insert(number);
+        numbers.pending.insert(number);
         InFlightEntry(Arc::clone(self), number)
     }
 
     /// Waits for the entries that are in flight now, but not for later ones.
     pub(crate) async fn wait(&self) {
         let last = self.numbers().last;
-        while self.numbers().open.first().is_some_and(|first| *first <= last) {
+        while self.numbers().pending.first().is_some_and(|first| *first <= last) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -44,7 +44,7 @@ impl InFlightEntries {
 
 impl Drop for InFlightEntry {
     fn drop(&mut self) {
-        self.0.numbers().open.remove(&self.1);
+        self.0.numbers().pending.remove(&self.1);
     }
 }
 

@@ -10,6 +10,7 @@ use runyard_state::{
 };
 use runyard_support::wall_ms;
 use runyard_telemetry::Histogram;
+use runyard_transport::task::blocking;
 use runyard_types::{DurationMs, TimestampMs, encode};
 use tokio::sync::{oneshot, watch};
 
@@ -27,24 +28,26 @@ const ENTRY_BYTES_MAX: usize = 1 << 20;
 const COMMANDS_BYTES_MAX: usize = ENTRY_BYTES_MAX - 1024;
 /// Size limit for batching the commands of several callers. Larger batches save nothing, and the
 /// buffers between peers stay as large as the largest entry.
-const GATHERED_BYTES_MAX: usize = 128 << 10;
+const BATCH_BYTES_MAX: usize = 128 << 10;
 /// The batch size limit while the disk is full except for the reserve.
-const SCARCE_BYTES_MAX: usize = 16 << 10;
+const FULL_DISK_BATCH_BYTES_MAX: usize = 16 << 10;
 
 /// Encodes each command separately and splits the commands into groups that each fit in one log
 /// entry.
 fn entries(commands: &[Command]) -> Result<Vec<Vec<Vec<u8>>>, ProposalError> {
-    let (mut entries, mut left) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut free_bytes = 0;
     for command in commands.iter().map(encode) {
         let bytes = command.len();
         if bytes > COMMANDS_BYTES_MAX {
             return Err(ProposalError::TooLarge { bytes });
         }
-        if bytes > left || entries.is_empty() {
+
+        if bytes > free_bytes || entries.is_empty() {
             entries.push(Vec::new());
-            left = COMMANDS_BYTES_MAX;
+            free_bytes = COMMANDS_BYTES_MAX;
         }
-        left -= bytes;
+        free_bytes -= bytes;
         if let Some(last) = entries.last_mut() {
             last.push(command);
         }
@@ -61,7 +64,7 @@ pub enum ProposalError {
         "the change is {bytes} bytes, over the limit of {ENTRY_BYTES_MAX}; split it into smaller changes"
     )]
     TooLarge { bytes: usize },
-    /// The disk is full: the WAL is using its reserve or has exhausted it.
+    /// The disk is full. `reserve` is whether the WAL still has some of its reserve left.
     #[error(
         "the disk holding {} is full, so {}; free some disk space to resume (no restart is needed)",
         dir.display(),
@@ -72,9 +75,9 @@ pub enum ProposalError {
     #[error(
         "this coordinator's clock is {}, so it rejects changes and another coordinator should become \
          leader; correct its clock",
-        clock_skew::describe_skew(*off_ms)
+        clock_skew::describe_skew(*skew_ms)
     )]
-    WrongClock { off_ms: i64 },
+    WrongClock { skew_ms: i64 },
     #[error("cannot propose a change now")]
     Propose(#[source] ProposeError),
     #[error("cannot read the latest state now")]
@@ -93,14 +96,14 @@ pub struct ReplicatedState {
     consensus: Arc<ConsensusHandle>,
     published: Arc<PublishedState>,
     /// The queued proposals.
-    gather: Arc<ProposalBatcher>,
+    batcher: Arc<ProposalBatcher>,
     in_flight: Arc<InFlightEntries>,
     /// The only term in which this handle proposes, if it is bound to one.
     term: Option<u64>,
     /// Whether reads use the local view, however stale it is.
     is_stale: bool,
     /// A run to include in every view, even if it has been archived.
-    past: Option<Arc<ArchivedRunOverlay>>,
+    overlay: Option<Arc<ArchivedRunOverlay>>,
 }
 
 impl std::fmt::Debug for ReplicatedState {
@@ -114,11 +117,11 @@ impl ReplicatedState {
         Self {
             consensus: Arc::new(consensus),
             published,
-            gather: Arc::default(),
+            batcher: Arc::default(),
             in_flight: Arc::default(),
             term: None,
             is_stale: false,
-            past: None,
+            overlay: None,
         }
     }
 
@@ -128,7 +131,7 @@ impl ReplicatedState {
         let consensus = Arc::clone(&self.consensus);
         // Shutdown blocks until the Raft threads exit. A panic in one of them has already been
         // reported.
-        drop(tokio::task::spawn_blocking(move || consensus.shutdown()).await);
+        drop(blocking(move || consensus.shutdown()).await);
     }
 
     /// Returns a handle for stale reads, which succeed even without a leader.
@@ -149,8 +152,8 @@ impl ReplicatedState {
     }
 
     /// Returns a handle whose views include a run that may have been archived.
-    pub fn with(&self, past: ArchivedRunOverlay) -> Self {
-        Self { past: Some(Arc::new(past)), ..self.clone() }
+    pub fn with(&self, overlay: ArchivedRunOverlay) -> Self {
+        Self { overlay: Some(Arc::new(overlay)), ..self.clone() }
     }
 
     /// Returns an upper bound on the staleness of this peer's view.
@@ -168,7 +171,7 @@ impl ReplicatedState {
 
     /// Returns the histogram of the time taken to apply entries on this peer.
     pub fn took(&self) -> Histogram {
-        self.published.took().clone()
+        self.published.apply_durations().clone()
     }
 
     pub fn consensus(&self) -> &Arc<ConsensusHandle> {
@@ -178,7 +181,9 @@ impl ReplicatedState {
     /// Returns this peer's newest view, which may lack writes that have already been acknowledged.
     pub fn local_view(&self) -> Arc<StateView> {
         let view = self.published.view();
-        self.past.as_ref().map_or_else(|| Arc::clone(&view), |past| past.on(Arc::clone(&view)))
+        self.overlay
+            .as_ref()
+            .map_or_else(|| Arc::clone(&view), |overlay| overlay.on(Arc::clone(&view)))
     }
 
     /// Returns a view that includes every write acknowledged before this call. On a
@@ -187,9 +192,10 @@ impl ReplicatedState {
         if self.is_stale {
             return Ok(self.local_view());
         }
-        let (send, receive) = oneshot::channel();
-        self.consensus.read_index(Box::new(move |result| drop(send.send(result))));
-        receive.await.map_err(|_| ProposalError::Stopping)?.map_err(ProposalError::Read)?;
+
+        let (sender, receiver) = oneshot::channel();
+        self.consensus.read_index(Box::new(move |result| drop(sender.send(result))));
+        receiver.await.map_err(|_| ProposalError::Stopping)?.map_err(ProposalError::Read)?;
         Ok(self.local_view())
     }
 
@@ -208,35 +214,38 @@ impl ReplicatedState {
         &self,
         commands: Vec<Command>,
     ) -> Result<Vec<ApplyResult>, ProposalError> {
-        let mut answers = Vec::new();
-        let ends_only = commands.iter().all(disk_reserve::may_use_wal_reserve);
+        let mut results = Vec::new();
+        let may_use_reserve = commands.iter().all(disk_reserve::may_use_wal_reserve);
         // `SetVersion` needs its own entry, because an older binary would apply the commands after
         // it differently.
-        let is_alone = commands.iter().any(|command| matches!(command, Command::SetVersion(_)));
+        let needs_own_entry =
+            commands.iter().any(|command| matches!(command, Command::SetVersion(_)));
+
         for commands in entries(&commands)? {
-            self.check_accepts_proposals(ends_only)?;
-            answers.extend(self.propose_batched(commands, is_alone).await?);
+            self.check_accepts_proposals(may_use_reserve)?;
+            results.extend(self.propose_batched(commands, needs_own_entry).await?);
         }
-        Ok(answers)
+        Ok(results)
     }
 
-    /// Checks that this peer accepts proposals now. `ends_only` says that the commands may use the
-    /// disk reserve.
-    fn check_accepts_proposals(&self, ends_only: bool) -> Result<(), ProposalError> {
+    /// Checks that this peer accepts proposals now, given whether they may use the disk reserve.
+    fn check_accepts_proposals(&self, may_use_reserve: bool) -> Result<(), ProposalError> {
         let status = self.consensus.status();
         // The state's time comes from the leader, so no entry is timestamped before this peer's
         // term has started its clock.
         if status.role != RaftRole::Leader {
             return Err(ProposalError::Propose(ProposeError::NotLeader { hint: status.leader }));
         }
+
         let clocks = self.clocks();
-        if let Some(off_ms) = clocks.wrong(&status.members.voters, clocks.now()) {
+        if let Some(skew_ms) = clocks.wrong(&status.members.voters, clocks.now()) {
             self.consensus.hand_over();
-            return Err(ProposalError::WrongClock { off_ms });
+            return Err(ProposalError::WrongClock { skew_ms });
         }
+
         // Concurrent proposals may slip past this check. The reserve is large enough for them.
-        if status.disk != DiskState::Ready && !ends_only {
-            return Err(self.no_room(true));
+        if status.disk != DiskState::Ready && !may_use_reserve {
+            return Err(self.disk_full_error(true));
         }
         Ok(())
     }
@@ -245,14 +254,18 @@ impl ReplicatedState {
     async fn propose_batched(
         &self,
         commands: Vec<Vec<u8>>,
-        is_alone: bool,
+        needs_own_entry: bool,
     ) -> Result<Vec<ApplyResult>, ProposalError> {
-        let (answer, receive) = oneshot::channel();
-        let caller = QueuedProposal { commands, is_alone, term: self.term, answer };
-        if self.gather.add(caller).map_err(ProposalError::Propose)? {
+        let (reply, receiver) = oneshot::channel();
+        let proposal =
+            QueuedProposal { commands, is_alone: needs_own_entry, term: self.term, answer: reply };
+        if self.batcher.add(proposal).map_err(ProposalError::Propose)? {
             self.clone().propose_next_batch();
         }
-        receive.await.map_err(|_| ProposalError::Stopping)?.map_err(|error| self.denied(error))
+        receiver
+            .await
+            .map_err(|_| ProposalError::Stopping)?
+            .map_err(|error| self.proposal_error(error))
     }
 
     /// Proposes the queued commands as one entry, and proposes the next batch when it completes.
@@ -261,41 +274,43 @@ impl ReplicatedState {
     fn propose_next_batch(self) {
         // The reserve may have space for each proposal separately but not for all of them together.
         let bytes_max = match self.consensus.status().disk {
-            DiskState::Ready => GATHERED_BYTES_MAX,
-            _ => SCARCE_BYTES_MAX,
+            DiskState::Ready => BATCH_BYTES_MAX,
+            _ => FULL_DISK_BATCH_BYTES_MAX,
         };
         let in_flight = self.in_flight.begin();
-        let callers = self.gather.next(bytes_max);
-        let Some(term) = callers.first().map(|caller| caller.term) else { return };
+        let proposals = self.batcher.next(bytes_max);
+        let Some(term) = proposals.first().map(|proposal| proposal.term) else { return };
+
         // Use the state's version, not this binary's: older binaries must be able to follow until
         // the operator finalizes the upgrade.
         let min_version = self.local_view().state.version;
-        let entry = batcher::entry(min_version, self.stamp(), &callers);
+        let entry = batcher::entry(min_version, self.next_timestamp(), &proposals);
+
         let replicated = self.clone();
-        let done = move |done: Result<_, ProposeError>| {
+        let on_complete = move |result: Result<_, ProposeError>| {
             // Fail the whole queue now. Otherwise each entry would be rejected immediately,
             // recursively within the callback of the previous one.
-            if let Err(error @ (ProposeError::Busy | ProposeError::Stopped)) = &done {
-                replicated.gather.refuse(error);
+            if let Err(error @ (ProposeError::Busy | ProposeError::Stopped)) = &result {
+                replicated.batcher.refuse(error);
             }
-            batcher::answer(callers, done);
+            batcher::answer(proposals, result);
             drop(in_flight);
             replicated.propose_next_batch();
         };
-        self.consensus.propose_in_term(term, entry, Box::new(done));
+        self.consensus.propose_in_term(term, entry, Box::new(on_complete));
     }
 
-    fn denied(&self, error: ProposeError) -> ProposalError {
+    fn proposal_error(&self, error: ProposeError) -> ProposalError {
         match error {
-            ProposeError::DiskFull => self.no_room(false),
+            ProposeError::DiskFull => self.disk_full_error(false),
             error => ProposalError::Propose(error),
         }
     }
 
-    async fn put(&self, data: Vec<u8>) -> Result<Vec<ApplyResult>, ProposeError> {
-        let (send, receive) = oneshot::channel();
-        self.consensus.propose(data, Box::new(move |result| drop(send.send(result))));
-        receive.await.unwrap_or(Err(ProposeError::Stopped))
+    async fn propose_entry(&self, data: Vec<u8>) -> Result<Vec<ApplyResult>, ProposeError> {
+        let (sender, receiver) = oneshot::channel();
+        self.consensus.propose(data, Box::new(move |result| drop(sender.send(result))));
+        receiver.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
     /// Proposes a marker entry at which every peer snapshots its state, and returns this peer's
@@ -308,18 +323,18 @@ impl ReplicatedState {
             at: EntryTimestamp::default(),
             commands: Vec::new(),
         };
-        self.put(encode(&entry)).await.map_err(|error| self.denied(error))?;
+        self.propose_entry(encode(&entry)).await.map_err(|error| self.proposal_error(error))?;
         Ok(self.consistency_snapshots().take_newest())
     }
 
     pub fn consistency_snapshots(&self) -> &ConsistencySnapshots {
-        &self.published.marks
+        &self.published.consistency_snapshots
     }
 
     /// Injects a fault: the next entry makes this peer's state diverge from the others'.
     #[cfg(feature = "fault-injection")]
     pub fn inject_divergence(&self) {
-        self.published.goes_wrong.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.published.should_diverge.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Returns the tracker of the other peers' clocks.
@@ -330,11 +345,12 @@ impl ReplicatedState {
     /// Returns how far this peer's clock is ahead of the others', if a majority show it to be
     /// wrong.
     pub fn detected_clock_skew(&self) -> Option<i64> {
-        let (members, clocks) = (self.consensus.status().members, self.clocks());
+        let members = self.consensus.status().members;
+        let clocks = self.clocks();
         clocks.wrong(&members.voters, clocks.now())
     }
 
-    fn no_room(&self, reserve: bool) -> ProposalError {
+    fn disk_full_error(&self, reserve: bool) -> ProposalError {
         ProposalError::NoRoom { dir: self.consensus.dir().to_owned(), reserve }
     }
 
@@ -349,8 +365,10 @@ impl ReplicatedState {
     /// the time since then on this leader's clock. Timeouts thus expire even when no entries are
     /// written.
     pub fn elapsed(&self, state: &State) -> DurationMs {
-        let last = *self.published.proposed();
-        DurationMs(state.clock.elapsed.0.saturating_add(last.elapsed().as_millis() as u64))
+        let last_proposed_at = *self.published.last_proposed_at();
+        DurationMs(
+            state.clock.elapsed.0.saturating_add(last_proposed_at.elapsed().as_millis() as u64),
+        )
     }
 
     /// Returns [`Self::elapsed`], or the time of the last entry on a [stale](Self::stale) handle,
@@ -359,13 +377,13 @@ impl ReplicatedState {
         if self.is_stale { state.clock.elapsed } else { self.elapsed(state) }
     }
 
-    fn stamp(&self) -> EntryTimestamp {
+    fn next_timestamp(&self) -> EntryTimestamp {
         let wall = wall_ms();
-        let mut last = self.published.proposed();
+        let mut last_proposed_at = self.published.last_proposed_at();
         let now = Instant::now();
         // Use whole milliseconds, and carry the remainder over to the next entry.
-        let delta = now.duration_since(*last).as_millis() as u64;
-        *last += std::time::Duration::from_millis(delta);
+        let delta = now.duration_since(*last_proposed_at).as_millis() as u64;
+        *last_proposed_at += std::time::Duration::from_millis(delta);
         EntryTimestamp { wall: TimestampMs(wall), delta: DurationMs(delta) }
     }
 }

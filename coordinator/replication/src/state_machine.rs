@@ -21,7 +21,7 @@ use crate::clock_skew::ClockSkewDetector;
 
 /// The longest time that a peer can take to notice that it has lost the leader: the maximum
 /// election timeout.
-const UNNOTICED_MAX: Duration = Duration::from_secs(2);
+const LEADER_LOSS_DETECTION_MAX: Duration = Duration::from_secs(2);
 
 /// An immutable view of the state at a log index. Cheap to clone, but holding one while waiting
 /// keeps everything that leaves the state in the meantime in memory.
@@ -39,18 +39,18 @@ pub struct PublishedState {
     index: watch::Sender<u64>,
     /// When the previous entry was proposed. Each entry carries the monotonic time elapsed since
     /// then.
-    proposed: Mutex<Instant>,
+    last_proposed_at: Mutex<Instant>,
     /// When this peer lost its leader. `None` while a leader is known.
-    lost: Mutex<Option<Instant>>,
+    leader_lost_at: Mutex<Option<Instant>>,
     /// Whether a leader has been known since this process started.
-    was_led: AtomicBool,
+    has_seen_leader: AtomicBool,
     /// The time taken to apply each entry since this process started.
-    took: Mutex<Histogram>,
-    pub(crate) marks: ConsistencySnapshots,
+    apply_durations: Mutex<Histogram>,
+    pub(crate) consistency_snapshots: ConsistencySnapshots,
     pub(crate) clocks: Arc<ClockSkewDetector>,
     /// Set by tests: the next entry makes this peer's state diverge from the others'.
     #[cfg(feature = "fault-injection")]
-    pub(crate) goes_wrong: std::sync::atomic::AtomicBool,
+    pub(crate) should_diverge: std::sync::atomic::AtomicBool,
 }
 
 impl PublishedState {
@@ -59,53 +59,55 @@ impl PublishedState {
         Arc::new(Self {
             view: ArcSwap::from_pointee(view),
             index: watch::Sender::new(0),
-            proposed: Mutex::new(Instant::now()),
-            lost: Mutex::default(),
-            was_led: AtomicBool::default(),
-            took: Mutex::new(Histogram::short()),
-            marks: ConsistencySnapshots::new(),
+            last_proposed_at: Mutex::new(Instant::now()),
+            leader_lost_at: Mutex::default(),
+            has_seen_leader: AtomicBool::default(),
+            apply_durations: Mutex::new(Histogram::short()),
+            consistency_snapshots: ConsistencySnapshots::new(),
             clocks: Arc::new(ClockSkewDetector::new()),
             #[cfg(feature = "fault-injection")]
-            goes_wrong: std::sync::atomic::AtomicBool::default(),
+            should_diverge: std::sync::atomic::AtomicBool::default(),
         })
     }
 
     /// Records that this peer has become the leader. The state's elapsed clock does not advance
     /// while there is no leader.
     pub fn begin_term(&self) {
-        *self.proposed() = Instant::now();
+        *self.last_proposed_at() = Instant::now();
     }
 
     /// Records whether a leader is currently known.
     pub fn record_leader_known(&self, is_known: bool) {
-        let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
-        *lost = if is_known { None } else { Some(lost.unwrap_or_else(Instant::now)) };
-        self.was_led.fetch_or(is_known, Ordering::Relaxed);
+        let mut leader_lost_at = self.leader_lost_at.lock().unwrap_or_else(PoisonError::into_inner);
+        *leader_lost_at =
+            if is_known { None } else { Some(leader_lost_at.unwrap_or_else(Instant::now)) };
+        self.has_seen_leader.fetch_or(is_known, Ordering::Relaxed);
     }
 
     /// Returns an upper bound on the time since this peer last had contact with a leader.
     pub(crate) fn leaderless_duration(&self) -> Duration {
-        let lost = *self.lost.lock().unwrap_or_else(PoisonError::into_inner);
-        UNNOTICED_MAX + lost.map_or(Duration::ZERO, |at| at.elapsed())
+        let leader_lost_at = *self.leader_lost_at.lock().unwrap_or_else(PoisonError::into_inner);
+        LEADER_LOSS_DETECTION_MAX
+            + leader_lost_at.map_or(Duration::ZERO, |lost_at| lost_at.elapsed())
     }
 
     /// Returns an upper bound on the staleness of a non-leader's view. A peer that has not seen a
     /// leader since it restarted is only as fresh as its last log entry.
     pub(crate) fn age(&self) -> Duration {
-        let is_lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner).is_some();
-        if !is_lost || self.was_led.load(Ordering::Relaxed) {
+        let is_lost = self.leader_lost_at.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+        if !is_lost || self.has_seen_leader.load(Ordering::Relaxed) {
             return self.leaderless_duration();
         }
         let newest_ms = self.view().state.clock.newest.0;
         Duration::from_millis(wall_ms().saturating_sub(newest_ms)).max(self.leaderless_duration())
     }
 
-    pub(crate) fn took(&self) -> MutexGuard<'_, Histogram> {
-        self.took.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn apply_durations(&self) -> MutexGuard<'_, Histogram> {
+        self.apply_durations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn proposed(&self) -> MutexGuard<'_, Instant> {
-        self.proposed.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn last_proposed_at(&self) -> MutexGuard<'_, Instant> {
+        self.last_proposed_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn view(&self) -> Arc<StateView> {
@@ -135,7 +137,7 @@ struct StateSnapshotHeader {
 
 const SNAPSHOT_FORMAT: u32 = 1;
 /// Advice for an operator who starts an older binary after `cluster finalize`.
-const WAY_BACK: &str = "To downgrade after `runyard cluster finalize`, restore an earlier backup: see `kept` in the \
+const DOWNGRADE_ADVICE: &str = "To downgrade after `runyard cluster finalize`, restore an earlier backup: see `kept` in the \
      coordinator's directory, and `runyard backup restore --help`";
 
 /// Streams the state to `out` in the snapshot file format.
@@ -143,12 +145,12 @@ pub fn write_state(
     state: &State,
     out: &mut impl std::io::Write,
 ) -> Result<(), rmp_serde::encode::Error> {
-    rmp_serde::encode::write_named(out, &StateSnapshot::of(state.clone()))
+    rmp_serde::encode::write_named(out, &StateSnapshot::new(state.clone()))
 }
 
 /// Encodes the state in the snapshot file format, into one buffer.
 pub fn encode_state(state: State) -> Vec<u8> {
-    encode(&StateSnapshot::of(state))
+    encode(&StateSnapshot::new(state))
 }
 
 /// Returns an error message if this binary does not support the state version `version`.
@@ -156,14 +158,14 @@ pub fn unsupported_version_message(version: u32) -> Option<String> {
     (version > STATE_VERSION).then(|| {
         format!(
             "the state has version {version}, but runyard {} supports only state versions up to \
-             {STATE_VERSION}; start the version that wrote it, or a newer one. {WAY_BACK}",
+             {STATE_VERSION}; start the version that wrote it, or a newer one. {DOWNGRADE_ADVICE}",
             VERSION
         )
     })
 }
 
 impl StateSnapshot {
-    fn of(state: State) -> Self {
+    fn new(state: State) -> Self {
         Self { format: SNAPSHOT_FORMAT, written_by: VERSION.to_owned(), state }
     }
 }
@@ -173,9 +175,9 @@ impl StateSnapshot {
 pub struct RaftStateMachine {
     state: State,
     /// The ID of the peer that runs this machine, or 0 for a machine that is used offline.
-    own: u64,
+    peer_id: u64,
     /// The admitted entry that is applied next.
-    next: Option<Entry>,
+    admitted_entry: Option<Entry>,
     published: Arc<PublishedState>,
 }
 
@@ -187,13 +189,13 @@ struct EntryHeader {
 
 impl RaftStateMachine {
     pub fn new(published: Arc<PublishedState>) -> Self {
-        Self { state: State::default(), own: 0, next: None, published }
+        Self { state: State::default(), peer_id: 0, admitted_entry: None, published }
     }
 
-    /// Creates the machine for peer `own`. It halts when the log records that its state has
+    /// Creates the machine for peer `peer_id`. It halts when the log records that its state has
     /// diverged from the others'.
-    pub fn of(own: u64, published: Arc<PublishedState>) -> Self {
-        Self { own, ..Self::new(published) }
+    pub fn of(peer_id: u64, published: Arc<PublishedState>) -> Self {
+        Self { peer_id, ..Self::new(published) }
     }
 
     /// Returns the state of a machine that is used offline.
@@ -212,60 +214,66 @@ impl StateMachine for RaftStateMachine {
                 error_chain(error)
             ))
         };
+
         let entry = decode::<Entry>("a log entry", data);
         // In an entry from a newer version, only the header may be decodable.
-        let head = match &entry {
+        let header = match &entry {
             Ok(entry) => EntryHeader { min_version: entry.min_version },
-            Err(_) => decode("a log entry", data).map_err(|e| unreadable(&e))?,
+            Err(_) => decode("a log entry", data).map_err(|error| unreadable(&error))?,
         };
+
         // This binary can apply the entry that raises the state's version, but not the entries
         // after it.
-        let needed = head.min_version.max(self.state.version);
-        if needed > STATE_VERSION {
+        let required_version = header.min_version.max(self.state.version);
+        if required_version > STATE_VERSION {
             return Err(CannotApply(format!(
-                "it requires state version {needed}, but runyard {} supports only state versions up to \
-                 {STATE_VERSION}; start the version that wrote it, or a newer one. {WAY_BACK}",
+                "it requires state version {required_version}, but runyard {} supports only state versions up to \
+                 {STATE_VERSION}; start the version that wrote it, or a newer one. {DOWNGRADE_ADVICE}",
                 VERSION
             )));
         }
-        let entry = entry.map_err(|e| unreadable(&e))?;
+
+        let entry = entry.map_err(|error| unreadable(&error))?;
         for command in &entry.commands {
             if let Command::HaltPeer(halt) = command
-                && halt.peer == self.own
+                && halt.peer == self.peer_id
             {
                 return Err(divergence_error(halt));
             }
         }
-        self.next = Some(entry);
+
+        self.admitted_entry = Some(entry);
         Ok(())
     }
 
     fn apply(&mut self, index: u64, _data: &[u8]) -> Vec<ApplyResult> {
         // `admit` has already decoded the entry.
-        let Some(entry) = self.next.take() else { return Vec::new() };
-        let begun = Instant::now();
+        let Some(entry) = self.admitted_entry.take() else { return Vec::new() };
+        let started = Instant::now();
         #[cfg(feature = "fault-injection")]
-        if self.published.goes_wrong.swap(false, std::sync::atomic::Ordering::Relaxed) {
+        if self.published.should_diverge.swap(false, std::sync::atomic::Ordering::Relaxed) {
             self.state.limits.live_runs += 1;
         }
         if entry.commands.is_empty() {
-            self.published.marks.put(index, self.state.clone());
+            self.published.consistency_snapshots.put(index, self.state.clone());
         }
-        let mut at = entry.at;
+
+        let mut timestamp = entry.at;
         let applied = entry.commands.into_iter().map(|command| {
-            let applied = self.state.apply(index, at, command);
+            let applied = self.state.apply(index, timestamp, command);
             // Count the entry's elapsed time only once, with its first command.
-            at.delta = Default::default();
+            timestamp.delta = Default::default();
             applied
         });
         let applied = applied.collect();
-        self.published.took().add(begun.elapsed().as_secs_f64());
+
+        self.published.apply_durations().add(started.elapsed().as_secs_f64());
         applied
     }
 
     fn publish(&mut self, index: u64) {
         let view = StateView { index, state: Arc::new(self.state.clone()) };
-        self.published.marks.let_go(index);
+        self.published.consistency_snapshots.drop_if_stale(index);
         self.published.view.store(Arc::new(view));
         self.published.index.send_replace(index);
     }
@@ -276,32 +284,33 @@ impl StateMachine for RaftStateMachine {
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        let refuse = |what: String| RestoreError(what);
-        let form = decode::<StateSnapshot>("a snapshot", bytes);
+        let snapshot = decode::<StateSnapshot>("a snapshot", bytes);
         // In a snapshot from a newer version, only the header may be decodable.
-        let format = match &form {
-            Ok(form) => form.format,
+        let format = match &snapshot {
+            Ok(snapshot) => snapshot.format,
             Err(_) => {
                 decode::<StateSnapshotHeader>("a snapshot", bytes)
-                    .map_err(|e| refuse(error_chain(&e)))?
+                    .map_err(|error| RestoreError(error_chain(&error)))?
                     .format
             }
         };
         if format > SNAPSHOT_FORMAT {
-            return Err(refuse(format!(
+            return Err(RestoreError(format!(
                 "the snapshot has format {format}, but this binary supports only formats up to \
                  {SNAPSHOT_FORMAT}; start the newer version"
             )));
         }
-        let form = form.map_err(|e| refuse(error_chain(&e)))?;
-        if form.state.version > STATE_VERSION {
-            return Err(refuse(format!(
+
+        let snapshot = snapshot.map_err(|error| RestoreError(error_chain(&error)))?;
+        if snapshot.state.version > STATE_VERSION {
+            return Err(RestoreError(format!(
                 "the state has version {}, but runyard {} supports only state versions up to \
-                 {STATE_VERSION}; start version {} or newer. {WAY_BACK}",
-                form.state.version, VERSION, form.written_by
+                 {STATE_VERSION}; start version {} or newer. {DOWNGRADE_ADVICE}",
+                snapshot.state.version, VERSION, snapshot.written_by
             )));
         }
-        self.state = form.state;
+
+        self.state = snapshot.state;
         self.state.migrate_legacy_token_holders();
         Ok(())
     }

@@ -16,14 +16,14 @@ use super::{StateView, write_state};
 
 /// An unclaimed snapshot is dropped after this many further entries, because it keeps the data that
 /// they replaced in memory.
-const KEPT_ENTRIES: u64 = 10_000;
+const RETAINED_FOR_ENTRIES: u64 = 10_000;
 /// How long digest computation runs between pauses.
-const WORK: Duration = Duration::from_millis(4);
+const WORK_SLICE: Duration = Duration::from_millis(4);
 /// Length of each pause, as a multiple of the time worked.
-const REST: u32 = 3;
+const PAUSE_FACTOR: u32 = 3;
 /// Maximum length of a pause. The measured work time may include time during which the thread was
 /// descheduled.
-const REST_MAX: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Holds the snapshot at the newest marker until it is taken.
 #[derive(Debug)]
@@ -39,9 +39,9 @@ impl ConsistencySnapshots {
     }
 
     /// Drops the snapshot if it is too old, given that all entries up to `index` are applied.
-    pub(super) fn let_go(&self, index: u64) {
+    pub(super) fn drop_if_stale(&self, index: u64) {
         self.0.send_if_modified(|newest| {
-            newest.take_if(|view| view.index + KEPT_ENTRIES < index).is_some()
+            newest.take_if(|view| view.index + RETAINED_FOR_ENTRIES < index).is_some()
         });
     }
 
@@ -59,10 +59,11 @@ impl ConsistencySnapshots {
     /// `None` if a newer marker replaced it, or if the peer skipped the marker by installing a Raft
     /// snapshot.
     pub async fn take(&self, index: u64) -> Option<Arc<StateView>> {
-        let mut marks = self.0.subscribe();
-        let is_there =
-            |view: &Option<Arc<StateView>>| view.as_ref().is_some_and(|v| v.index >= index);
-        drop(marks.wait_for(is_there).await.ok()?);
+        let mut snapshots = self.0.subscribe();
+        let has_reached_marker =
+            |view: &Option<Arc<StateView>>| view.as_ref().is_some_and(|view| view.index >= index);
+        drop(snapshots.wait_for(has_reached_marker).await.ok()?);
+
         let mut taken = None;
         self.0.send_if_modified(|newest| {
             taken = newest.take_if(|view| view.index == index);
@@ -75,26 +76,27 @@ impl ConsistencySnapshots {
 /// Computes the digest of a state in bounded memory. Throttled to a quarter of a core, because it
 /// may take seconds and regular work has priority.
 pub fn state_digest(state: &State) -> Digest {
-    let (hasher, began) = (blake3::Hasher::new(), Instant::now());
-    let mut out = BufWriter::with_capacity(1 << 16, ThrottledHasher { hasher, began });
+    let throttled = ThrottledHasher { hasher: blake3::Hasher::new(), slice_start: Instant::now() };
+    let mut out = BufWriter::with_capacity(1 << 16, throttled);
     write_state(state, &mut out)
         .expect("the state is serializable, and writing to a hasher cannot fail");
-    let unhurried = out.into_inner().map_err(|_| ()).expect("writing to a hasher cannot fail");
-    Digest::from_bytes(*unhurried.hasher.finalize().as_bytes())
+
+    let throttled = out.into_inner().map_err(|_| ()).expect("writing to a hasher cannot fail");
+    Digest::from_bytes(*throttled.hasher.finalize().as_bytes())
 }
 
 struct ThrottledHasher {
     hasher: blake3::Hasher,
-    began: Instant,
+    slice_start: Instant,
 }
 
 impl Write for ThrottledHasher {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.hasher.update(bytes);
-        let worked = self.began.elapsed();
-        if worked > WORK {
-            std::thread::sleep((worked * REST).min(REST_MAX));
-            self.began = Instant::now();
+        let worked = self.slice_start.elapsed();
+        if worked > WORK_SLICE {
+            std::thread::sleep((worked * PAUSE_FACTOR).min(PAUSE_MAX));
+            self.slice_start = Instant::now();
         }
         Ok(bytes.len())
     }
