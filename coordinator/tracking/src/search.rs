@@ -14,8 +14,7 @@ mod query;
 mod term;
 
 pub use entities::{DatasetSelector, ExperimentSearch, ModelOrder, ModelSearch, RunSearch};
-pub use page::{PageRequest, SearchPage};
+pub use page::PageRequest;
 pub use query::{SearchQuery, SearchSchema};
-pub use term::{
-    FieldKind, FieldValue, FilterOperand, FilterOperator, FilterTerm, OrderTerm, SearchField,
-};
+pub use runyard_search::{FieldValue, SearchPage};
+pub use term::{FieldKind, FilterOperand, FilterOperator, FilterTerm, OrderTerm, SearchField};

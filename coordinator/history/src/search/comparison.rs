@@ -3,10 +3,11 @@
 use std::cmp::Ordering;
 use std::time::UNIX_EPOCH;
 
+use runyard_search::FieldValue;
 use runyard_support::shortened;
 
 use super::SearchError;
-use super::field::{FieldValue, RunField, nearest};
+use super::field::{RunField, nearest};
 use super::row::SearchRow;
 use super::syntax::FilterOperator;
 use crate::run_values::{compare_numbers, is_same_param};
@@ -35,32 +36,34 @@ impl FieldComparison {
         let invalid = |remedy: &str| {
             SearchError(format!("invalid value `{}` for `{field}`; {remedy}", shortened(text, 100)))
         };
-        let exactly = |number: Option<f64>, example: &str| match number {
+        let exact_bounds = |number: Option<f64>, example: &str| match number {
             Some(number) => Ok(Some((number, number))),
             None => Err(invalid(&format!("write {example}"))),
         };
+
         let bounds = match &field {
-            RunField::Metric(_) => exactly(text.parse().ok(), "a number")?,
+            RunField::Metric(_) => exact_bounds(text.parse().ok(), "a number")?,
             RunField::PullRequest => {
                 let number = text.trim_start_matches('#').parse::<u32>().ok();
-                exactly(number.map(f64::from), "the number of a pull request")?
+                exact_bounds(number.map(f64::from), "the number of a pull request")?
             }
             RunField::Age | RunField::Duration => {
-                let ms = humantime::parse_duration(text).ok().map(|it| it.as_millis() as f64);
-                exactly(ms, "a duration such as 90s, 10m, 2h or 7d")?
+                let ms = humantime::parse_duration(text).ok().map(|span| span.as_millis() as f64);
+                exact_bounds(ms, "a duration such as 90s, 10m, 2h or 7d")?
             }
             RunField::Created => match unix_ms(&format!("{text}T00:00:00")) {
                 Some(midnight) => Some((midnight, midnight + DAY_MS - 1.0)),
-                None => {
-                    exactly(unix_ms(text), "a UTC time such as 2026-01-31 or 2026-01-31T12:00:00")?
-                }
+                None => exact_bounds(
+                    unix_ms(text),
+                    "a UTC time such as 2026-01-31 or 2026-01-31T12:00:00",
+                )?,
             },
             RunField::State | RunField::Trigger if operator != FilterOperator::Contains => {
-                let words = if field == RunField::State { STATES } else { TRIGGERS };
-                if !words.contains(&text) {
-                    return Err(invalid(&match nearest(text, words.iter().copied()) {
+                let valid_values = if field == RunField::State { STATES } else { TRIGGERS };
+                if !valid_values.contains(&text) {
+                    return Err(invalid(&match nearest(text, valid_values.iter().copied()) {
                         Some(word) => format!("did you mean `{word}`?"),
-                        None => format!("use one of {}", words.join(", ")),
+                        None => format!("use one of {}", valid_values.join(", ")),
                     }));
                 }
                 None
@@ -70,6 +73,7 @@ impl FieldComparison {
         if bounds.is_some() && operator == FilterOperator::Contains {
             return Err(SearchError(format!("`{field}` is not text; compare it with =, < or >")));
         }
+
         let is_lowercase = operator == FilterOperator::Contains || field == RunField::Commit;
         let text = if is_lowercase { text.to_lowercase() } else { text.to_owned() };
         Ok(Self { field, operator, text, bounds })
@@ -77,18 +81,10 @@ impl FieldComparison {
 
     /// Returns whether the comparison holds for any of the field's values in `row`.
     pub(super) fn holds(&self, row: &SearchRow, now_ms: u64) -> bool {
-        self.field.values(row, now_ms).into_iter().any(|value| {
-            let order = self.order(value);
-            match self.operator {
-                FilterOperator::Equal => order == Some(Ordering::Equal),
-                FilterOperator::NotEqual => order != Some(Ordering::Equal),
-                FilterOperator::Less => order.is_some_and(Ordering::is_lt),
-                FilterOperator::AtMost => order.is_some_and(Ordering::is_le),
-                FilterOperator::Greater => order.is_some_and(Ordering::is_gt),
-                FilterOperator::AtLeast => order.is_some_and(Ordering::is_ge),
-                FilterOperator::Contains => {
-                    matches!(value, FieldValue::Text(text) if text.to_lowercase().contains(&self.text))
-                }
+        self.field.values(row, now_ms).into_iter().any(|value| match self.operator {
+            FilterOperator::Compare(comparator) => comparator.accepts(self.order(value)),
+            FilterOperator::Contains => {
+                matches!(value, FieldValue::Text(text) if text.to_lowercase().contains(&self.text))
             }
         })
     }
@@ -97,6 +93,7 @@ impl FieldComparison {
     /// and a word have not.
     fn order(&self, value: FieldValue<'_>) -> Option<Ordering> {
         let text = match value {
+            FieldValue::Missing => return None,
             FieldValue::Text(text) => text,
             FieldValue::Number(number) => {
                 let (lowest, highest) = self.bounds?;
@@ -105,6 +102,7 @@ impl FieldComparison {
                 return if is_equal { Some(Ordering::Equal) } else { number.partial_cmp(&lowest) };
             }
         };
+
         let is_number = |text: &str| text.parse::<f64>().is_ok();
         match self.field {
             RunField::Commit if !self.text.is_empty() && text.starts_with(&self.text) => {
@@ -122,6 +120,6 @@ impl FieldComparison {
 }
 
 fn unix_ms(text: &str) -> Option<f64> {
-    let since = humantime::parse_rfc3339_weak(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
-    Some(since.as_millis() as f64)
+    let since_epoch = humantime::parse_rfc3339_weak(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
+    Some(since_epoch.as_millis() as f64)
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use runyard_search::FieldValue;
 use runyard_support::shortened;
 
 use super::SearchError;
@@ -30,13 +31,6 @@ pub(super) enum RunField {
     Tag(String),
 }
 
-/// One value of a field. Times are in milliseconds.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum FieldValue<'a> {
-    Number(f64),
-    Text(&'a str),
-}
-
 const COMMON_FIELDS: &[(&str, RunField)] = &[
     ("name", RunField::Name),
     ("state", RunField::State),
@@ -59,7 +53,7 @@ const MLFLOW_FIELDS: &[(&str, RunField)] =
 impl RunField {
     /// Parses a field of MLflow runs or of pipeline runs, such as `branch` or `params."a b"`.
     pub(super) fn parse(text: &str, is_mlflow: bool) -> Result<Self, SearchError> {
-        let own =
+        let named_fields =
             COMMON_FIELDS.iter().chain(if is_mlflow { MLFLOW_FIELDS } else { PIPELINE_FIELDS });
         let (group, key) = text.split_once('.').unwrap_or((text, ""));
         let unquoted = ['"', '\'', '`']
@@ -74,23 +68,27 @@ impl RunField {
             ("tags" | "tag", key) if is_mlflow => return Ok(Self::Tag(key.to_owned())),
             _ => {}
         }
-        if let Some((_, field)) = own.clone().find(|(name, _)| *name == text) {
+        if let Some((_, field)) = named_fields.clone().find(|(name, _)| *name == text) {
             return Ok(field.clone());
         }
+
         let groups = &["params", "metrics", "tags"][..if is_mlflow { 3 } else { 2 }];
-        let (names, shown) = (own.map(|(name, _)| *name), shortened(text, 100));
-        let similar = match key {
+        let names = named_fields.map(|(name, _)| *name);
+        let short_text = shortened(text, 100);
+        let suggestion = match key {
             "" => nearest(text, names.clone()).map(str::to_owned),
             _ => nearest(group, groups.iter().copied())
                 .map(|group| format!("{group}.{}", shortened(key, 100))),
         };
-        let remedy = match similar {
-            Some(similar) => format!("did you mean `{similar}`?"),
-            None => format!("a parameter is written `params.{shown}`, a metric `metrics.{shown}`."),
+        let remedy = match suggestion {
+            Some(suggestion) => format!("did you mean `{suggestion}`?"),
+            None => format!(
+                "a parameter is written `params.{short_text}`, a metric `metrics.{short_text}`."
+            ),
         };
         let names: Vec<&str> = names.collect();
         Err(SearchError(format!(
-            "unknown field `{shown}`; {remedy} The fields are {}, {}.NAME",
+            "unknown field `{short_text}`; {remedy} The fields are {}, {}.NAME",
             names.join(", "),
             groups.join(".NAME, ")
         )))
@@ -107,15 +105,18 @@ impl RunField {
     }
 
     /// Returns the field's values in `row`: none if the run lacks it, and several if several of its
-    /// tasks have it.
+    /// tasks have it. Times are in milliseconds.
     pub(super) fn values<'a>(&self, row: &'a SearchRow, now_ms: u64) -> Vec<FieldValue<'a>> {
-        let (head, run, mlflow) = (&row.head, row.head.run.as_ref(), row.head.mlflow.as_ref());
+        let head = &row.head;
+        let (run, mlflow) = (head.run.as_ref(), head.mlflow.as_ref());
         let git = run.and_then(|run| run.git.as_ref());
         let trigger = run.and_then(|run| run.trigger.as_ref());
         let text =
             |text: Option<&'a String>| vec![FieldValue::Text(text.map_or("", String::as_str))];
-        let number =
-            |number: Option<u64>| Vec::from_iter(number.map(|it| FieldValue::Number(it as f64)));
+        let number = |number: Option<u64>| {
+            Vec::from_iter(number.map(|number| FieldValue::Number(number as f64)))
+        };
+
         match self {
             Self::Name => text(Some(if mlflow.is_some() { &head.label } else { &head.target })),
             Self::State => text(Some(&head.state)),
@@ -131,16 +132,20 @@ impl RunField {
             Self::Branch => text(git.map(|git| &git.branch)),
             Self::Commit => text(git.map(|git| &git.commit)),
             Self::Message => text(git.map(|git| &git.subject)),
-            Self::PullRequest => number(trigger.map(|it| it.pull_request).filter(|it| *it > 0)),
-            Self::Trigger => vec![FieldValue::Text(trigger.map_or("manual", |it| &it.kind))],
+            Self::PullRequest => {
+                number(trigger.map(|trigger| trigger.pull_request).filter(|number| *number > 0))
+            }
+            Self::Trigger => {
+                vec![FieldValue::Text(trigger.map_or("manual", |trigger| &trigger.kind))]
+            }
             Self::Experiment => text(mlflow.map(|info| &info.experiment)),
             Self::Task => text(mlflow.map(|info| &info.task)),
             Self::Parent => text(mlflow.map(|info| &info.parent_id)),
             Self::Param(key) => {
-                row.values.params.get(key).into_iter().map(|it| FieldValue::Text(it)).collect()
+                row.values.params.get(key).iter().map(|value| FieldValue::Text(value)).collect()
             }
             Self::Metric(key) => {
-                row.values.metrics.get(key).into_iter().map(|it| FieldValue::Number(*it)).collect()
+                row.values.metrics.get(key).into_iter().copied().map(FieldValue::Number).collect()
             }
             Self::Tag(key) => {
                 let value = mlflow.and_then(|info| info.tags.get(key));
@@ -157,8 +162,8 @@ impl fmt::Display for RunField {
             Self::Metric(name) => write!(f, "metrics.{name}"),
             Self::Tag(name) => write!(f, "tags.{name}"),
             _ => {
-                let mut all = COMMON_FIELDS.iter().chain(PIPELINE_FIELDS).chain(MLFLOW_FIELDS);
-                f.write_str(all.find(|(_, field)| field == self).map_or("", |(name, _)| name))
+                let mut fields = COMMON_FIELDS.iter().chain(PIPELINE_FIELDS).chain(MLFLOW_FIELDS);
+                f.write_str(fields.find(|(_, field)| field == self).map_or("", |(name, _)| name))
             }
         }
     }
@@ -176,7 +181,8 @@ pub(super) fn nearest<'a>(
             || word.len() > 2 && candidate.contains(&word);
         strsim::jaro_winkler(&word, &candidate).max(if is_close { 0.85 } else { 0.0 })
     };
-    let scored = candidates.map(|candidate| (similarity(candidate), candidate));
-    let best = scored.reduce(|best, next| if next.0 > best.0 { next } else { best });
+
+    let scores = candidates.map(|candidate| (similarity(candidate), candidate));
+    let best = scores.reduce(|best, next| if next.0 > best.0 { next } else { best });
     best.filter(|(similarity, _)| *similarity >= 0.8).map(|(_, candidate)| candidate)
 }

@@ -2,39 +2,35 @@
 
 use std::cmp::Ordering;
 
+use runyard_search::{FieldValue, SearchValue, compare_keys};
 use runyard_types::{RunName, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::SearchError;
-use super::field::{FieldValue, RunField};
+use super::field::RunField;
 use super::row::SearchRow;
 
-/// Fields to sort by, each with whether its order is descending. Ties are listed newest first.
+/// Fields to sort by, each with whether its order is ascending. Ties are listed newest first.
 #[derive(Debug)]
 pub(super) struct SearchOrder(Vec<(RunField, bool)>);
 
-/// A run's place in an order. It stays valid when other runs come and go.
+/// A run's sort keys, creation time and name. They stay valid when other runs come and go.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct SortPosition(Vec<Option<SortValue>>, u64, String);
 
-/// Numbers sort before text.
-#[derive(Debug, Clone, PartialEq, PartialOrd, Serialize, Deserialize)]
-enum SortValue {
-    Number(f64),
-    /// The number orders the runs of one pipeline.
-    Text(String, u64),
-}
+/// The number after a text orders the runs of one pipeline.
+type SortValue = SearchValue<(String, u64)>;
 
 impl SearchOrder {
     /// Parses fields such as `metrics.loss` and `-created`.
     pub(super) fn parse(texts: &[String], is_mlflow: bool) -> Result<Self, SearchError> {
         let parse = |text: &String| {
-            let descending = text.trim().strip_prefix('-');
-            let field = RunField::parse(descending.unwrap_or(text.trim()), is_mlflow)?;
+            let after_minus = text.trim().strip_prefix('-');
+            let field = RunField::parse(after_minus.unwrap_or(text.trim()), is_mlflow)?;
             // Unlike an age, a creation time is the same for the next page.
             Ok(match field {
-                RunField::Age => (RunField::Created, descending.is_none()),
-                field => (field, descending.is_some()),
+                RunField::Age => (RunField::Created, after_minus.is_some()),
+                field => (field, after_minus.is_none()),
             })
         };
         texts.iter().map(parse).collect::<Result<_, _>>().map(Self)
@@ -46,23 +42,19 @@ impl SearchOrder {
 
     /// Returns the position of `row`. Of several values of a field, the foremost counts.
     pub(super) fn position(&self, row: &SearchRow, now_ms: u64) -> SortPosition {
-        let values = self.0.iter().map(|(field, is_descending)| {
+        let values = self.0.iter().map(|(field, is_ascending)| {
             let values = field.values(row, now_ms).into_iter();
-            let values = values.filter_map(|value| SortValue::of(field, value));
-            values.min_by(|a, b| a.compare(b, *is_descending))
+            let values = values.filter_map(|value| sort_value(field, value));
+            values.min_by(|a, b| a.compare(b, *is_ascending))
         });
         SortPosition(values.collect(), row.head.created_ms, row.head.target.clone())
     }
 
     /// Orders two positions. In either direction, runs without a value come last.
     pub(super) fn compare(&self, a: &SortPosition, b: &SortPosition) -> Ordering {
-        let pairs = a.0.iter().zip(&b.0).zip(&self.0);
-        let mut orders = pairs.map(|(pair, (_, is_descending))| match pair {
-            (Some(a), Some(b)) => a.compare(b, *is_descending),
-            (a, b) => a.is_none().cmp(&b.is_none()),
-        });
+        let ascending = self.0.iter().map(|(_, is_ascending)| *is_ascending);
         let newest_first = || (b.1, b.2.len(), &b.2).cmp(&(a.1, a.2.len(), &a.2));
-        orders.find(|order| order.is_ne()).unwrap_or_else(newest_first)
+        compare_keys(a.keys().zip(b.keys()), ascending).then_with(newest_first)
     }
 
     /// Parses the output of [`SortPosition::token`].
@@ -78,30 +70,27 @@ impl SortPosition {
     pub(super) fn token(&self) -> String {
         hex::encode(encode(self))
     }
+
+    fn keys(&self) -> impl Iterator<Item = &SortValue> {
+        self.0.iter().map(|key| key.as_ref().unwrap_or(&SortValue::Missing))
+    }
 }
 
-impl SortValue {
-    /// Returns `None` for NaN and empty text, which sort as missing values.
-    fn of(field: &RunField, value: FieldValue<'_>) -> Option<Self> {
-        let number = |number: f64| (!number.is_nan()).then_some(Self::Number(number));
-        let text = match value {
-            FieldValue::Number(value) => return number(value),
-            FieldValue::Text("") => return None,
-            FieldValue::Text(text) => text,
-        };
-        if let (Some(_), Ok(value)) = (field.user_defined(), text.parse()) {
-            return number(value);
-        }
-        let name = (*field == RunField::Name).then(|| text.parse::<RunName>().ok()).flatten();
-        Some(match name {
-            Some(name) => Self::Text(name.pipeline.to_string(), name.number),
-            None => Self::Text(text.to_owned(), 0),
-        })
+/// Returns `None` for NaN and empty text, which sort as missing values.
+fn sort_value(field: &RunField, value: FieldValue<'_>) -> Option<SortValue> {
+    let number = |number: f64| (!number.is_nan()).then_some(SortValue::Number(number));
+    let text = match value {
+        FieldValue::Number(value) => return number(value),
+        FieldValue::Missing | FieldValue::Text("") => return None,
+        FieldValue::Text(text) => text,
+    };
+    if let (Some(_), Ok(value)) = (field.user_defined(), text.parse()) {
+        return number(value);
     }
 
-    fn compare(&self, other: &Self, is_descending: bool) -> Ordering {
-        let order = self.partial_cmp(other).unwrap_or(Ordering::Equal);
-        let is_same_kind = std::mem::discriminant(self) == std::mem::discriminant(other);
-        if is_descending && is_same_kind { order.reverse() } else { order }
-    }
+    let name = (*field == RunField::Name).then(|| text.parse::<RunName>().ok()).flatten();
+    Some(SortValue::Text(match name {
+        Some(name) => (name.pipeline.to_string(), name.number),
+        None => (text.to_owned(), 0),
+    }))
 }

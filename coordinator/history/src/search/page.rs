@@ -4,12 +4,13 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use prost::Message as _;
-use runyard_proto::v1::{SearchRunsRequest, SearchRunsResponse};
+use runyard_proto::v1::{ExperimentRun, SearchRunsRequest, SearchRunsResponse};
+use runyard_search::{FieldValue, SearchPage};
 use runyard_support::shortened;
 
 use super::SearchError;
 use super::comparison::FieldComparison;
-use super::field::{FieldValue, RunField, nearest};
+use super::field::{RunField, nearest};
 use super::order::{SearchOrder, SortPosition};
 use super::row::SearchRow;
 use super::syntax::split_filter;
@@ -23,7 +24,7 @@ const PAGE_BYTES_MAX: usize = 16 << 20;
 const TEXT_BYTES_MAX: usize = 4_096;
 /// Maximum number of comparisons, of fields to sort by, and of columns.
 const TERMS_MAX: usize = 100;
-const NAMES_ANSWERED_MAX: usize = 1_000;
+const NAMES_RETURNED_MAX: usize = 1_000;
 /// Maximum number of distinct names that are counted.
 const NAMES_COUNTED_MAX: usize = 20_000;
 
@@ -39,8 +40,8 @@ pub struct RunSearch {
     columns: Vec<RunField>,
     now_ms: u64,
     /// The request's parameters, metrics and tags that no run has had so far.
-    unseen: Vec<RunField>,
-    /// The names of all runs, for suggestions; counted only while `unseen` has a field.
+    unseen_fields: Vec<RunField>,
+    /// The names of all runs, for suggestions; counted only while `unseen_fields` has a field.
     all_names: NameCounts,
     matching_names: NameCounts,
     total: u64,
@@ -51,7 +52,8 @@ impl RunSearch {
     /// Checks and parses a request.
     pub fn new(request: &SearchRunsRequest, now_ms: u64) -> Result<Self, SearchError> {
         let fields = || request.order_by.iter().chain(&request.columns);
-        if fields().chain([&request.filter, &request.text]).any(|it| it.len() > TEXT_BYTES_MAX) {
+        if fields().chain([&request.filter, &request.text]).any(|text| text.len() > TEXT_BYTES_MAX)
+        {
             return Err(SearchError(format!(
                 "a filter, a search text or a field is longer than {TEXT_BYTES_MAX} bytes; shorten it"
             )));
@@ -62,20 +64,29 @@ impl RunSearch {
                 "a search has at most {TERMS_MAX} comparisons, sort fields and columns each"
             )));
         }
+
         let field = |text: &str| RunField::parse(text.trim(), request.mlflow);
         let comparisons = terms
             .into_iter()
             .map(|(name, operator, value)| FieldComparison::new(field(name)?, operator, value))
             .collect::<Result<Vec<_>, _>>()?;
         let order = SearchOrder::parse(&request.order_by, request.mlflow)?;
-        let asked: Vec<RunField> =
+        let requested_columns: Vec<RunField> =
             request.columns.iter().map(|text| field(text)).collect::<Result<_, _>>()?;
-        let used = order.fields().chain(comparisons.iter().map(|comparison| &comparison.field));
-        let unseen = distinct(used.chain(&asked).filter(|field| field.user_defined().is_some()));
+
+        let used_fields =
+            order.fields().chain(comparisons.iter().map(|comparison| &comparison.field));
+        let unseen_fields = distinct(
+            used_fields.chain(&requested_columns).filter(|field| field.user_defined().is_some()),
+        );
         let token = Some(&request.page_token).filter(|token| !token.is_empty());
         Ok(Self {
-            columns: if asked.is_empty() { unseen.clone() } else { distinct(asked.iter()) },
-            unseen,
+            columns: if requested_columns.is_empty() {
+                unseen_fields.clone()
+            } else {
+                distinct(requested_columns.iter())
+            },
+            unseen_fields,
             comparisons,
             lowercase_text: request.text.trim().to_lowercase(),
             is_active_only: request.active_only,
@@ -95,21 +106,23 @@ impl RunSearch {
 
     /// Returns whether finished runs can still change the answer.
     pub fn needs_finished_runs(&self) -> bool {
-        !self.is_active_only || !self.unseen.is_empty()
+        !self.is_active_only || !self.unseen_fields.is_empty()
     }
 
     /// Considers one run.
     pub fn offer(&mut self, row: SearchRow) {
-        self.unseen.retain(|field| field.values(&row, self.now_ms).is_empty());
-        if !self.unseen.is_empty() {
+        self.unseen_fields.retain(|field| field.values(&row, self.now_ms).is_empty());
+        if !self.unseen_fields.is_empty() {
             self.all_names.count(&row);
         }
+
         let is_match = (!self.is_active_only || matches!(&*row.head.state, "queued" | "running"))
             && self.comparisons.iter().all(|comparison| comparison.holds(&row, self.now_ms))
             && (self.lowercase_text.is_empty() || row.contains(&self.lowercase_text));
         if !is_match {
             return;
         }
+
         self.total += 1;
         self.matching_names.count(&row);
         let position = self.order.position(&row, self.now_ms);
@@ -132,33 +145,34 @@ impl RunSearch {
     /// # Errors
     /// Fails if the request names a parameter, metric or tag that no run has.
     pub fn finish(mut self) -> Result<SearchRunsResponse, SearchError> {
-        if let Some(field) = self.unseen.first() {
+        if let Some(field) = self.unseen_fields.first() {
             return Err(self.all_names.not_found(field));
         }
+
         self.keep_first_rows();
-        let listed = |counts| by_frequency(counts).take(NAMES_ANSWERED_MAX).map(str::to_owned);
-        let mut response = SearchRunsResponse {
-            total: self.total,
-            param_names: listed(&self.matching_names.params).collect(),
-            metric_names: listed(&self.matching_names.metrics).collect(),
-            columns: self.columns.iter().map(ToString::to_string).collect(),
-            ..SearchRunsResponse::default()
-        };
-        let (mut last, mut bytes) = (None::<SortPosition>, 0);
-        for (position, mut row) in self.rows {
-            if response.items.len() == self.limit || bytes > PAGE_BYTES_MAX {
-                response.next_page_token = last.map(|last| last.token()).unwrap_or_default();
-                break;
-            }
+        let runs = self.rows.into_iter().map(|(position, mut row)| {
             let cell =
                 |field: &RunField| (field.to_string(), column_text(field, &row, self.now_ms));
             row.head.columns = self.columns.iter().map(cell).collect();
-            let item = row.into_message();
-            bytes += item.encoded_len();
-            response.items.push(item);
-            last = Some(position);
-        }
-        Ok(response)
+            (position, row.into_message())
+        });
+        let mut page_bytes = 0;
+        let is_full = |items: &[ExperimentRun]| {
+            page_bytes += items.last().map_or(0, ExperimentRun::encoded_len);
+            items.len() == self.limit || page_bytes > PAGE_BYTES_MAX
+        };
+        let page = SearchPage::fill(runs, is_full, |position| position.token());
+
+        let top_names = |counts| by_frequency(counts).take(NAMES_RETURNED_MAX).map(str::to_owned);
+        Ok(SearchRunsResponse {
+            items: page.items,
+            next_page_token: page.next_token.unwrap_or_default(),
+            total: self.total,
+            param_names: top_names(&self.matching_names.params).collect(),
+            metric_names: top_names(&self.matching_names.metrics).collect(),
+            columns: self.columns.iter().map(ToString::to_string).collect(),
+            ..SearchRunsResponse::default()
+        })
     }
 }
 
@@ -174,6 +188,7 @@ fn distinct<'a>(fields: impl Iterator<Item = &'a RunField>) -> Vec<RunField> {
 
 fn column_text(field: &RunField, row: &SearchRow, now_ms: u64) -> String {
     let texts = field.values(row, now_ms).into_iter().map(|value| match value {
+        FieldValue::Missing => String::new(),
         FieldValue::Number(number) => number.to_string(),
         FieldValue::Text(text) => text.to_owned(),
     });
@@ -208,20 +223,23 @@ impl NameCounts {
     /// Returns the error for a field that none of the counted runs has.
     fn not_found(&self, field: &RunField) -> SearchError {
         let (kind, name) = field.user_defined().unwrap_or_default();
-        let (own, group) = match field {
+        let (group_counts, group) = match field {
             RunField::Param(_) => (&self.params, "params"),
             RunField::Metric(_) => (&self.metrics, "metrics"),
             _ => (&self.tags, "tags"),
         };
+
         let groups = [("params", &self.params), ("metrics", &self.metrics), ("tags", &self.tags)];
-        let elsewhere = groups.into_iter().find(|(_, counts)| counts.contains_key(name));
-        let similar = elsewhere.map(|(group, _)| (group, name));
-        let remedy = match similar.or_else(|| Some((group, nearest(name, by_frequency(own))?))) {
+        let other_group = groups.into_iter().find(|(_, counts)| counts.contains_key(name));
+        let suggestion = other_group.map(|(group, _)| (group, name));
+        let remedy = match suggestion
+            .or_else(|| Some((group, nearest(name, by_frequency(group_counts))?)))
+        {
             Some((group, name)) => format!("did you mean `{group}.{name}`?"),
-            None if own.is_empty() => format!("no run has any {kind} yet"),
+            None if group_counts.is_empty() => format!("no run has any {kind} yet"),
             None => {
-                let common: Vec<&str> = by_frequency(own).take(10).collect();
-                format!("the most common are {}", common.join(", "))
+                let common_names: Vec<&str> = by_frequency(group_counts).take(10).collect();
+                format!("the most common are {}", common_names.join(", "))
             }
         };
         SearchError(format!("no run has the {kind} `{}`; {remedy}", shortened(name, 100)))

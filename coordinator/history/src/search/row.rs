@@ -36,8 +36,8 @@ impl SearchRow {
         }
     }
 
-    /// Returns whether the run's name, branch, commit, commit message or user contains `lowercase`.
-    pub(super) fn contains(&self, lowercase: &str) -> bool {
+    /// Returns whether the run's name, branch, commit, commit message or user contains `lowercase_text`.
+    pub(super) fn contains(&self, lowercase_text: &str) -> bool {
         let head = &self.head;
         let git = head.run.iter().flat_map(|run| &run.git);
         [&head.target, &head.label]
@@ -45,6 +45,6 @@ impl SearchRow {
             .chain(git.flat_map(|git| [&git.branch, &git.commit, &git.subject]))
             .chain(head.run.iter().map(|run| &run.principal))
             .chain(head.mlflow.iter().flat_map(|info| [&info.user, &info.experiment]))
-            .any(|text| text.to_lowercase().contains(lowercase))
+            .any(|text| text.to_lowercase().contains(lowercase_text))
     }
 }

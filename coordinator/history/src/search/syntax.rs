@@ -1,5 +1,6 @@
 //! Splits a filter, such as `params.lr < 0.01 and branch = main`, into its comparisons.
 
+use runyard_search::Comparator;
 use runyard_support::shortened;
 
 use super::SearchError;
@@ -9,64 +10,58 @@ const OPERATOR_CHARS: [char; 5] = ['=', '!', '<', '>', '~'];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FilterOperator {
-    Equal,
-    NotEqual,
-    Less,
-    AtMost,
-    Greater,
-    AtLeast,
+    Compare(Comparator),
     Contains,
 }
 
 /// Returns the field, the operator and the unquoted value of each comparison.
 pub(super) fn split_filter(filter: &str) -> Result<Vec<(&str, FilterOperator, &str)>, SearchError> {
-    let (mut comparisons, mut rest) = (Vec::new(), filter.trim());
+    let mut comparisons = Vec::new();
+    let mut rest = filter.trim();
     while !rest.is_empty() {
-        let (field, after) = split_field(rest)?;
-        let (operator, after) = split_operator(after.trim_start())?;
-        let (value, after) = split_value(after.trim_start())?;
+        let (field, tail) = split_field(rest)?;
+        let (operator, tail) = split_operator(tail.trim_start())?;
+        let (value, tail) = split_value(tail.trim_start())?;
         comparisons.push((field, operator, value));
-        let after = after.trim();
-        rest = match after.split_once(char::is_whitespace) {
-            _ if after.is_empty() => "",
+
+        let tail = tail.trim();
+        rest = match tail.split_once(char::is_whitespace) {
+            _ if tail.is_empty() => "",
             Some((word, next)) if word.eq_ignore_ascii_case("and") => next.trim_start(),
             Some((word, _)) if word.eq_ignore_ascii_case("or") => {
                 return Err(SearchError(
                     "invalid filter: `or` is not supported; search for each alternative".into(),
                 ));
             }
-            _ => return Err(expected("`and` and a comparison, or quotes around the value", after)),
+            _ => return Err(expected("`and` and a comparison, or quotes around the value", tail)),
         };
     }
     Ok(comparisons)
 }
 
 fn split_field(text: &str) -> Result<(&str, &str), SearchError> {
-    let is_end =
-        |it: char| it.is_whitespace() || OPERATOR_CHARS.contains(&it) || QUOTES.contains(&it);
-    let (start, rest) = text.split_at(text.find(is_end).unwrap_or(text.len()));
-    if start.is_empty() || start.starts_with('(') {
+    let is_end = |c: char| c.is_whitespace() || OPERATOR_CHARS.contains(&c) || QUOTES.contains(&c);
+    let (field, rest) = text.split_at(text.find(is_end).unwrap_or(text.len()));
+    if field.is_empty() || field.starts_with('(') {
         return Err(expected("a field such as `params.lr`", text));
     }
-    match start.ends_with('.') && rest.starts_with(QUOTES) {
-        true => Ok(text.split_at(text.len() - split_value(rest)?.1.len())),
-        false => Ok((start, rest)),
-    }
+
+    let has_quoted_key = field.ends_with('.') && rest.starts_with(QUOTES);
+    let rest = if has_quoted_key { split_value(rest)?.1 } else { rest };
+    Ok(text.split_at(text.len() - rest.len()))
 }
 
 fn split_operator(text: &str) -> Result<(FilterOperator, &str), SearchError> {
     let rest = text.trim_start_matches(OPERATOR_CHARS);
     let operator = match &text[..text.len() - rest.len()] {
-        "=" | "==" => FilterOperator::Equal,
-        "!=" => FilterOperator::NotEqual,
-        "<" => FilterOperator::Less,
-        "<=" => FilterOperator::AtMost,
-        ">" => FilterOperator::Greater,
-        ">=" => FilterOperator::AtLeast,
-        "~" => FilterOperator::Contains,
-        _ => return Err(expected("one of =, !=, <, <=, >, >= and ~ (contains)", text)),
+        "~" => return Ok((FilterOperator::Contains, rest)),
+        "==" => "=",
+        operator => operator,
     };
-    Ok((operator, rest))
+    match Comparator::SYMBOLS.iter().find(|(symbol, _)| *symbol == operator) {
+        Some((_, comparator)) => Ok((FilterOperator::Compare(*comparator), rest)),
+        None => Err(expected("one of =, !=, <, <=, >, >= and ~ (contains)", text)),
+    }
 }
 
 fn split_value(text: &str) -> Result<(&str, &str), SearchError> {
@@ -78,19 +73,18 @@ fn split_value(text: &str) -> Result<(&str, &str), SearchError> {
         Some(_) => {
             let (value, rest) = text.split_at(text.find(char::is_whitespace).unwrap_or(text.len()));
             // `a=1,b=2` would otherwise be one comparison that never holds.
-            match value.contains(OPERATOR_CHARS) {
-                true => {
-                    Err(expected("` and ` between comparisons, or quotes around the value", text))
-                }
-                false => Ok((value, rest)),
+            if value.contains(OPERATOR_CHARS) {
+                let remedy = "` and ` between comparisons, or quotes around the value";
+                return Err(expected(remedy, text));
             }
+            Ok((value, rest))
         }
     }
 }
 
-fn expected(what: &str, at: &str) -> SearchError {
-    SearchError(match at {
-        "" => format!("invalid filter: expected {what} at its end"),
-        _ => format!("invalid filter: expected {what} at `{}`", shortened(at, 40)),
+fn expected(expectation: &str, remainder: &str) -> SearchError {
+    SearchError(match remainder {
+        "" => format!("invalid filter: expected {expectation} at its end"),
+        _ => format!("invalid filter: expected {expectation} at `{}`", shortened(remainder, 40)),
     })
 }

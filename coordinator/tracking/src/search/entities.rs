@@ -4,10 +4,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::page::{PageRequest, SearchPage};
+use runyard_search::{FieldValue, SearchPage};
+
+use super::page::PageRequest;
 use super::parser::parse_field;
 use super::query::{SearchQuery, SearchSchema};
-use super::term::{FieldKind, FieldValue, FilterTerm, OrderTerm, SearchField};
+use super::term::{FieldKind, FilterTerm, OrderTerm, SearchField};
 use crate::entity::{
     Experiment, LifecycleView, LoggedModel, LoggedModelStatus, ModelMetric, TrackedRun,
 };
@@ -116,15 +118,16 @@ impl RunSearch {
         data: &TrackingSnapshot,
     ) -> Result<SearchPage<Arc<TrackedRun>>, TrackingError> {
         let query = SearchQuery::parse(&self.filter, &self.order_by, &RUN_SCHEMA)?;
-        let experiments: BTreeSet<&String> = self.experiment_ids.iter().collect();
-        let matching = data.runs().filter(|run| {
-            experiments.contains(&run.experiment_id)
+        let experiment_ids: BTreeSet<&String> = self.experiment_ids.iter().collect();
+        let runs = data.runs().filter(|run| {
+            experiment_ids.contains(&run.experiment_id)
                 && self.view.includes(run.is_deleted())
                 && query.filter.iter().all(|term| run_matches(run, term))
         });
+
         let order = query.clone().then_by("start_time", false);
-        let sorted = order.sort(matching, |run, field| run_field(run, field));
-        self.page.select(sorted.into_iter().cloned())
+        let sorted_runs = order.sort(runs, |run, field| run_field(run, field));
+        self.page.select(sorted_runs.into_iter().cloned())
     }
 }
 
@@ -152,7 +155,7 @@ fn run_field<'a>(run: &'a TrackedRun, field: &SearchField) -> FieldValue<'a> {
         (FieldKind::Attribute, "status") => FieldValue::Text(run.status.as_str()),
         (FieldKind::Attribute, "artifact_uri") => FieldValue::Text(&run.artifact_uri),
         (FieldKind::Attribute, "start_time") => FieldValue::Number(run.start_ms as f64),
-        (FieldKind::Attribute, "end_time") => number(run.end_ms.map(|at| at as f64)),
+        (FieldKind::Attribute, "end_time") => number(run.end_ms.map(|end_ms| end_ms as f64)),
         _ => FieldValue::Missing,
     }
 }
@@ -164,19 +167,22 @@ impl ExperimentSearch {
         data: &TrackingSnapshot,
     ) -> Result<SearchPage<Arc<Experiment>>, TrackingError> {
         let mut query = SearchQuery::parse(&self.filter, &self.order_by, &EXPERIMENT_SCHEMA)?;
-        query = match query.order.is_empty() {
-            true => query.then_by("creation_time", false).then_by("experiment_id", true),
-            false => query.then_by("experiment_id", false),
+        query = if query.order.is_empty() {
+            query.then_by("creation_time", false).then_by("experiment_id", true)
+        } else {
+            query.then_by("experiment_id", false)
         };
-        let matching = data.experiments().filter(|experiment| {
+
+        let experiments = data.experiments().filter(|experiment| {
             self.view.includes(experiment.is_deleted())
                 && query.matches(|field| experiment_field(experiment, field))
         });
-        let sorted = query.sort(matching, |experiment, field| match field.key.as_str() {
-            "experiment_id" => number(experiment.id.parse().ok()),
-            _ => experiment_field(experiment, field),
-        });
-        self.page.select(sorted.into_iter().cloned())
+        let sorted_experiments =
+            query.sort(experiments, |experiment, field| match field.key.as_str() {
+                "experiment_id" => number(experiment.id.parse().ok()),
+                _ => experiment_field(experiment, field),
+            });
+        self.page.select(sorted_experiments.into_iter().cloned())
     }
 }
 
@@ -200,27 +206,30 @@ impl ModelSearch {
         limits::check_count("order_by clauses", self.order_by.len(), limits::ORDER_TERMS_MAX)?;
         limits::check_count("datasets", self.datasets.len(), limits::FILTER_TERMS_MAX)?;
         let query = SearchQuery::parse(&self.filter, &[], &MODEL_SCHEMA)?;
-        let experiments: BTreeSet<&String> = self.experiment_ids.iter().collect();
-        let mut matching: Vec<&Arc<LoggedModel>> = data.models().collect();
-        matching.retain(|model| {
-            experiments.contains(&model.experiment_id)
+
+        let experiment_ids: BTreeSet<&String> = self.experiment_ids.iter().collect();
+        let mut models: Vec<&Arc<LoggedModel>> = data.models().collect();
+        models.retain(|model| {
+            experiment_ids.contains(&model.experiment_id)
                 && !model.is_deleted()
-                && (self.datasets.is_empty() || model.metrics.iter().any(|it| self.counts(it)))
+                && (self.datasets.is_empty()
+                    || model.metrics.iter().any(|metric| self.is_on_selected_dataset(metric)))
                 && query.matches(|field| self.field(model, field, None))
         });
-        matching.sort_by_key(|model| std::cmp::Reverse(model.created_ms));
+
+        models.sort_by_key(|model| std::cmp::Reverse(model.created_ms));
         // Each key has its own dataset, so sort stably by one key at a time, from the last.
         for order in self.order_by.iter().rev() {
             let mut field = parse_field(&order.field_name)?;
             MODEL_SCHEMA.resolve(&mut field)?;
             let term = OrderTerm { field, is_ascending: order.is_ascending };
-            matching = SearchQuery { filter: Vec::new(), order: vec![term] }
-                .sort(matching, |model, field| self.field(model, field, order.dataset.as_ref()));
+            models = SearchQuery { filter: Vec::new(), order: vec![term] }
+                .sort(models, |model, field| self.field(model, field, order.dataset.as_ref()));
         }
-        self.page.select(matching.into_iter().cloned())
+        self.page.select(models.into_iter().cloned())
     }
 
-    fn counts(&self, metric: &ModelMetric) -> bool {
+    fn is_on_selected_dataset(&self, metric: &ModelMetric) -> bool {
         self.datasets.is_empty() || self.datasets.iter().any(|dataset| dataset.selects(metric))
     }
 
@@ -232,13 +241,13 @@ impl ModelSearch {
     ) -> FieldValue<'a> {
         match (field.kind, field.key.as_str()) {
             (FieldKind::Metric, key) => {
-                let own = model.metrics.iter().filter(|metric| {
+                let metrics = model.metrics.iter().filter(|metric| {
                     metric.key == key
-                        && self.counts(metric)
+                        && self.is_on_selected_dataset(metric)
                         && dataset.is_none_or(|dataset| dataset.selects(metric))
                 });
-                let points = own.map(|metric| metric.point);
-                number(points.max_by(|one, other| one.cmp_by_time(other)).map(|last| last.value))
+                let points = metrics.map(|metric| metric.point);
+                number(points.max_by(|a, b| a.cmp_by_time(b)).map(|last| last.value))
             }
             (FieldKind::Param, key) => FieldValue::text(model.params.get(key)),
             (FieldKind::Tag, key) => FieldValue::text(model.tags.get(key)),

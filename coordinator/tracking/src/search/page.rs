@@ -1,5 +1,7 @@
 //! Pages of results.
 
+use runyard_search::SearchPage;
+
 use crate::error::{TrackingError, shown};
 use crate::limits;
 
@@ -12,37 +14,30 @@ pub struct PageRequest {
     pub token: String,
 }
 
-/// One page of results.
-#[derive(Debug, Clone, PartialEq)]
-pub struct SearchPage<T> {
-    pub items: Vec<T>,
-    /// `None` on the last page.
-    pub next_token: Option<String>,
-}
-
 impl PageRequest {
-    /// Returns the requested part of `all`. As in MLflow, a token holds an offset.
+    /// Returns the requested part of `results`. As in MLflow, a token holds an offset.
     pub fn select<T>(
         &self,
-        all: impl IntoIterator<Item = T>,
+        results: impl IntoIterator<Item = T>,
     ) -> Result<SearchPage<T>, TrackingError> {
-        let wanted = self.max_results.unwrap_or(1_000);
-        let size = usize::try_from(wanted).ok();
+        let max_results = self.max_results.unwrap_or(1_000);
+        let size = usize::try_from(max_results).ok();
         let size = size.filter(|size| (1..=limits::PAGE_ITEMS_MAX).contains(size)).ok_or_else(|| {
             TrackingError::Invalid(format!(
-                "Invalid value {wanted} for parameter 'max_results' supplied. It must be from 1 to {}.",
+                "Invalid value {max_results} for parameter 'max_results' supplied. It must be from 1 to {}.",
                 limits::PAGE_ITEMS_MAX
             ))
         })?;
         let offset = match self.token.as_str() {
             "" => 0,
             token => token.parse::<usize>().map_err(|_| {
-                let why = format!("Invalid page token '{}'; start the search again", shown(token));
-                TrackingError::Invalid(why)
+                let message =
+                    format!("Invalid page token '{}'; start the search again", shown(token));
+                TrackingError::Invalid(message)
             })?,
         };
-        let mut rest = all.into_iter().skip(offset).fuse();
-        let items: Vec<T> = rest.by_ref().take(size).collect();
-        Ok(SearchPage { items, next_token: rest.next().map(|_| (offset + size).to_string()) })
+
+        let results = results.into_iter().enumerate().skip(offset);
+        Ok(SearchPage::fill(results, |items| items.len() == size, |index| (index + 1).to_string()))
     }
 }

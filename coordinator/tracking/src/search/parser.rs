@@ -1,21 +1,14 @@
 //! Parses filters and order clauses, in one pass and without recursion.
 
+use runyard_search::Comparator;
+
 use super::term::{FieldKind, FilterOperand, FilterOperator, FilterTerm, OrderTerm, SearchField};
 use crate::error::{TrackingError, shown};
 use crate::limits;
 
-/// The operators that are symbols. Longer ones come first, so that `<=` is not read as `<`.
-const SYMBOLS: [(&str, FilterOperator); 6] = [
-    ("!=", FilterOperator::NotEqual),
-    ("<=", FilterOperator::LessOrEqual),
-    (">=", FilterOperator::GreaterOrEqual),
-    ("=", FilterOperator::Equal),
-    ("<", FilterOperator::Less),
-    (">", FilterOperator::Greater),
-];
-
 pub(super) fn parse_filter(text: &str) -> Result<Vec<FilterTerm>, TrackingError> {
-    let (mut scanner, mut terms) = (QueryScanner::new("filter", text)?, Vec::new());
+    let mut scanner = QueryScanner::new("filter", text)?;
+    let mut terms = Vec::new();
     while !scanner.is_at_end() {
         if !terms.is_empty() && !scanner.keyword("AND") {
             return Err(scanner.expected("AND (OR and parentheses are not supported)"));
@@ -30,10 +23,10 @@ pub(super) fn parse_order(text: &str) -> Result<OrderTerm, TrackingError> {
     let mut scanner = QueryScanner::new("order_by clause", text)?;
     let field = scanner.field()?;
     let is_ascending = scanner.keyword("ASC") || !scanner.keyword("DESC");
-    match scanner.is_at_end() {
-        true => Ok(OrderTerm { field, is_ascending }),
-        false => Err(scanner.expected("ASC, DESC or the end")),
+    if !scanner.is_at_end() {
+        return Err(scanner.expected("ASC, DESC or the end"));
     }
+    Ok(OrderTerm { field, is_ascending })
 }
 
 /// Parses a field whose key is not quoted, and may contain any character.
@@ -63,17 +56,19 @@ fn kind_of(prefix: &str) -> Result<FieldKind, TrackingError> {
 }
 
 struct QueryScanner<'a> {
-    what: &'static str,
+    input_kind: &'static str,
     rest: &'a str,
 }
 
 impl<'a> QueryScanner<'a> {
-    fn new(what: &'static str, rest: &'a str) -> Result<Self, TrackingError> {
-        limits::check_length(what, rest, limits::FILTER_CHARS_MAX).map(|()| Self { what, rest })
+    fn new(input_kind: &'static str, rest: &'a str) -> Result<Self, TrackingError> {
+        limits::check_length(input_kind, rest, limits::FILTER_CHARS_MAX)
+            .map(|()| Self { input_kind, rest })
     }
 
     fn term(&mut self) -> Result<FilterTerm, TrackingError> {
-        let (field, operator) = (self.field()?, self.operator()?);
+        let field = self.field()?;
+        let operator = self.operator()?;
         let operand = match operator {
             FilterOperator::IsNull | FilterOperator::IsNotNull => FilterOperand::None,
             FilterOperator::In | FilterOperator::NotIn => FilterOperand::List(self.list()?),
@@ -83,26 +78,29 @@ impl<'a> QueryScanner<'a> {
     }
 
     fn field(&mut self) -> Result<SearchField, TrackingError> {
-        let first = self.name(|c| c == '.')?;
+        let prefix = self.name(|c| c == '.')?;
         let Some(rest) = self.rest.strip_prefix('.') else {
-            return Ok(SearchField { kind: FieldKind::Attribute, key: first.to_owned() });
+            return Ok(SearchField { kind: FieldKind::Attribute, key: prefix.to_owned() });
         };
         self.rest = rest;
-        Ok(SearchField { kind: kind_of(first)?, key: self.name(|_| false)?.to_owned() })
+        Ok(SearchField { kind: kind_of(prefix)?, key: self.name(|_| false)?.to_owned() })
     }
 
-    fn name(&mut self, ends: impl Fn(char) -> bool) -> Result<&'a str, TrackingError> {
+    fn name(&mut self, is_end: impl Fn(char) -> bool) -> Result<&'a str, TrackingError> {
         match self.quoted(&['`', '"', '\''])? {
             Some(name) => Ok(name),
-            None => self.word(ends).ok_or_else(|| self.expected("a field, such as metrics.loss")),
+            None => self.word(is_end).ok_or_else(|| self.expected("a field, such as metrics.loss")),
         }
     }
 
     fn operator(&mut self) -> Result<FilterOperator, TrackingError> {
-        if let Some((_, operator)) = SYMBOLS.iter().find(|(symbol, _)| self.symbol(symbol)) {
-            return Ok(*operator);
+        if let Some((_, comparator)) =
+            Comparator::SYMBOLS.iter().find(|(symbol, _)| self.symbol(symbol))
+        {
+            return Ok(FilterOperator::Compare(*comparator));
         }
-        let spelled: [(&[&str], FilterOperator); 6] = [
+
+        let keyword_operators: [(&[&str], FilterOperator); 6] = [
             (&["LIKE"], FilterOperator::Like),
             (&["ILIKE"], FilterOperator::LikeIgnoringCase),
             (&["IN"], FilterOperator::In),
@@ -111,7 +109,7 @@ impl<'a> QueryScanner<'a> {
             (&["IS", "NOT", "NULL"], FilterOperator::IsNotNull),
         ];
         let start = self.rest;
-        for (words, operator) in spelled {
+        for (words, operator) in keyword_operators {
             if words.iter().all(|word| self.keyword(word)) {
                 return Ok(operator);
             }
@@ -124,6 +122,7 @@ impl<'a> QueryScanner<'a> {
         if let Some(text) = self.quoted(&['"', '\''])? {
             return Ok(FilterOperand::Text(text.to_owned()));
         }
+
         let start = self.rest;
         let number = self.word(|_| false).and_then(|word| word.parse::<f64>().ok());
         number.filter(|number| number.is_finite()).map(FilterOperand::Number).ok_or_else(|| {
@@ -133,7 +132,8 @@ impl<'a> QueryScanner<'a> {
     }
 
     fn list(&mut self) -> Result<Vec<String>, TrackingError> {
-        let (mut items, mut separator) = (Vec::new(), "(");
+        let mut items = Vec::new();
+        let mut separator = "(";
         // Python writes a tuple of one item with a trailing comma.
         while self.symbol(separator)
             && let Some(item) = self.quoted(&['"', '\''])?
@@ -141,6 +141,7 @@ impl<'a> QueryScanner<'a> {
             items.push(item.to_owned());
             separator = ",";
         }
+
         if items.is_empty() || !self.symbol(")") {
             return Err(self.expected("a list of quoted strings, such as ('a', 'b')"));
         }
@@ -155,23 +156,24 @@ impl<'a> QueryScanner<'a> {
         let Some(quote) = self.rest.chars().next().filter(|c| quotes.contains(c)) else {
             return Ok(None);
         };
+
         let body = &self.rest[1..];
         let mut chars = body.char_indices().peekable();
-        while let Some((at, c)) = chars.next() {
+        while let Some((index, c)) = chars.next() {
             let is_escape =
-                (c == quote || c == '\\') && chars.next_if(|it| it.1 == quote).is_some();
+                (c == quote || c == '\\') && chars.next_if(|(_, next)| *next == quote).is_some();
             if c == quote && !is_escape {
-                self.rest = &body[at + 1..];
-                return Ok(Some(&body[..at]));
+                self.rest = &body[index + 1..];
+                return Ok(Some(&body[..index]));
             }
         }
         Err(self.expected("a closing quote"))
     }
 
-    /// Consumes the characters up to a space, an operator, a quote, or one for which `ends` holds.
-    fn word(&mut self, ends: impl Fn(char) -> bool) -> Option<&'a str> {
+    /// Consumes the characters up to a space, an operator, a quote, or one for which `is_end` holds.
+    fn word(&mut self, is_end: impl Fn(char) -> bool) -> Option<&'a str> {
         let rest = self.rest.trim_start();
-        let end = rest.find(|c: char| c.is_whitespace() || "=!<>(),;'\"`".contains(c) || ends(c));
+        let end = rest.find(|c: char| c.is_whitespace() || "=!<>(),;'\"`".contains(c) || is_end(c));
         let (word, rest) = rest.split_at(end.unwrap_or(rest.len()));
         self.rest = rest;
         Some(word).filter(|word| !word.is_empty())
@@ -187,20 +189,23 @@ impl<'a> QueryScanner<'a> {
     }
 
     fn symbol(&mut self, symbol: &str) -> bool {
-        let after = self.rest.trim_start().strip_prefix(symbol);
-        self.rest = after.unwrap_or(self.rest);
-        after.is_some()
+        let after_symbol = self.rest.trim_start().strip_prefix(symbol);
+        self.rest = after_symbol.unwrap_or(self.rest);
+        after_symbol.is_some()
     }
 
     fn is_at_end(&self) -> bool {
         self.rest.trim_start().is_empty()
     }
 
-    fn expected(&self, wanted: &str) -> TrackingError {
-        let found = match self.rest.trim_start() {
+    fn expected(&self, expectation: &str) -> TrackingError {
+        let location = match self.rest.trim_start() {
             "" => "the end".to_owned(),
             rest => format!("`{}`", runyard_types::escape_invisible(rest, 40)),
         };
-        TrackingError::Invalid(format!("Invalid {}: expected {wanted} at {found}", self.what))
+        TrackingError::Invalid(format!(
+            "Invalid {}: expected {expectation} at {location}",
+            self.input_kind
+        ))
     }
 }

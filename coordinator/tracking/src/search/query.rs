@@ -1,11 +1,10 @@
 //! A filter and an order, checked against the fields that a kind of entity has.
 
-use std::cmp::Ordering;
+use runyard_search::Comparator::{Equal, NotEqual};
+use runyard_search::{FieldValue, compare_keys};
 
 use super::parser::{parse_filter, parse_order};
-use super::term::{
-    FieldKind, FieldValue, FilterOperand, FilterOperator, FilterTerm, OrderTerm, SearchField,
-};
+use super::term::{FieldKind, FilterOperand, FilterOperator, FilterTerm, OrderTerm, SearchField};
 use crate::error::{TrackingError, shown};
 use crate::limits;
 
@@ -30,32 +29,34 @@ impl SearchSchema {
         {
             field.key = (*name).to_owned();
         }
+
         let (key, name) = (field.key.as_str(), shown(&field.key));
-        let why = match field.kind {
+        let message = match field.kind {
             FieldKind::Attribute if self.text_attributes.contains(&key) => return Ok(false),
             FieldKind::Attribute if self.number_attributes.contains(&key) => return Ok(true),
             FieldKind::Attribute => {
-                let valid = [self.text_attributes, self.number_attributes].concat().join(", ");
-                format!("Invalid attribute key '{name}' specified. Valid keys are: {valid}")
+                let valid_keys = [self.text_attributes, self.number_attributes].concat().join(", ");
+                format!("Invalid attribute key '{name}' specified. Valid keys are: {valid_keys}")
             }
             kind if !self.kinds.contains(&kind) => {
                 let kind = format!("{kind:?}").to_lowercase();
                 format!("Invalid entity type '{kind}': this search has no such fields")
             }
             FieldKind::Dataset if !DATASET_KEYS.contains(&key) => {
-                let valid = DATASET_KEYS.join(", ");
-                format!("Invalid dataset key '{name}' specified. Valid keys are: {valid}")
+                let valid_keys = DATASET_KEYS.join(", ");
+                format!("Invalid dataset key '{name}' specified. Valid keys are: {valid_keys}")
             }
             kind => return Ok(kind == FieldKind::Metric),
         };
-        Err(TrackingError::Invalid(why))
+        Err(TrackingError::Invalid(message))
     }
 
     fn check_term(&self, term: &mut FilterTerm) -> Result<(), TrackingError> {
         use FilterOperator as Op;
         let is_number = self.resolve(&mut term.field)?;
         let is_pattern = matches!(term.operator, Op::Like | Op::LikeIgnoringCase);
-        let is_equality = matches!(term.operator, Op::Equal | Op::NotEqual);
+        let is_equality = matches!(term.operator, Op::Compare(Equal | NotEqual));
+
         let remedy = match (&term.operand, is_number) {
             (FilterOperand::Number(_), true) if !is_pattern => return Ok(()),
             (_, true) => "is a number; compare it with =, !=, <, <=, > or >= and a number",
@@ -97,10 +98,11 @@ impl SearchQuery {
         limits::check_count("order_by clauses", order_by.len(), limits::ORDER_TERMS_MAX)?;
         let mut query = Self { filter: parse_filter(filter)?, order: Vec::new() };
         query.filter.iter_mut().try_for_each(|term| schema.check_term(term))?;
+
         for clause in order_by {
             let mut term = parse_order(clause)?;
             schema.resolve(&mut term.field)?;
-            let why = if term.field.kind == FieldKind::Dataset {
+            let message = if term.field.kind == FieldKind::Dataset {
                 "datasets have no order"
             } else if query.order.iter().any(|earlier| earlier.field == term.field) {
                 "the field is listed twice"
@@ -108,8 +110,8 @@ impl SearchQuery {
                 query.order.push(term);
                 continue;
             };
-            let why = format!("Invalid order_by clause '{}': {why}", shown(clause));
-            return Err(TrackingError::Invalid(why));
+            let message = format!("Invalid order_by clause '{}': {message}", shown(clause));
+            return Err(TrackingError::Invalid(message));
         }
         Ok(query)
     }
@@ -122,25 +124,23 @@ impl SearchQuery {
         self
     }
 
-    /// Returns whether the entity whose fields `value` returns satisfies the filter.
-    pub fn matches<'a>(&self, value: impl Fn(&SearchField) -> FieldValue<'a>) -> bool {
-        self.filter.iter().all(|term| term.matches(value(&term.field)))
+    /// Returns whether the entity whose fields `value_of` returns satisfies the filter.
+    pub fn matches<'a>(&self, value_of: impl Fn(&SearchField) -> FieldValue<'a>) -> bool {
+        self.filter.iter().all(|term| term.matches(value_of(&term.field)))
     }
 
     /// Returns `items` in the query's order. Items that are equal in it keep theirs.
     pub fn sort<'a, T>(
         &self,
         items: impl IntoIterator<Item = &'a T>,
-        value: impl Fn(&'a T, &SearchField) -> FieldValue<'a>,
+        value_of: impl Fn(&'a T, &SearchField) -> FieldValue<'a>,
     ) -> Vec<&'a T> {
-        let keys = |item: &'a T| self.order.iter().map(|term| value(item, &term.field)).collect();
-        let mut keyed: Vec<(Vec<FieldValue<'a>>, &'a T)> =
+        let keys =
+            |item: &'a T| self.order.iter().map(|term| value_of(item, &term.field)).collect();
+        let mut keyed_items: Vec<(Vec<FieldValue<'a>>, &'a T)> =
             items.into_iter().map(|item| (keys(item), item)).collect();
-        keyed.sort_by(|(one, _), (other, _)| {
-            let terms = self.order.iter().zip(one.iter().zip(other));
-            let mut orders = terms.map(|(term, (one, other))| term.compare(*one, *other));
-            orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
-        });
-        keyed.into_iter().map(|(_, item)| item).collect()
+        let ascending = || self.order.iter().map(|term| term.is_ascending);
+        keyed_items.sort_by(|(a, _), (b, _)| compare_keys(a.iter().zip(b), ascending()));
+        keyed_items.into_iter().map(|(_, item)| item).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! The terms of a filter and of an order, and what they mean.
 
-use std::cmp::Ordering;
+use runyard_search::{Comparator, FieldValue};
 
 /// The kind of a field, which its prefix names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,39 +20,10 @@ pub struct SearchField {
     pub key: String,
 }
 
-/// What an entity has in a field.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum FieldValue<'a> {
-    Missing,
-    Number(f64),
-    Text(&'a str),
-}
-
-impl<'a> FieldValue<'a> {
-    /// Converts the result of a lookup in a map of tags or parameters.
-    pub fn text(text: Option<&'a String>) -> Self {
-        text.map_or(Self::Missing, |text| Self::Text(text))
-    }
-
-    /// Ranks values before NaN, and NaN before a missing value.
-    fn rank(&self) -> u8 {
-        match self {
-            Self::Number(number) if number.is_nan() => 1,
-            Self::Number(_) | Self::Text(_) => 0,
-            Self::Missing => 2,
-        }
-    }
-}
-
 /// The operator of a filter term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FilterOperator {
-    Equal,
-    NotEqual,
-    Less,
-    LessOrEqual,
-    Greater,
-    GreaterOrEqual,
+    Compare(Comparator),
     Like,
     LikeIgnoringCase,
     In,
@@ -85,34 +56,23 @@ impl FilterTerm {
     /// `IS NULL`. NaN satisfies only `!=`.
     pub fn matches(&self, value: FieldValue<'_>) -> bool {
         use FilterOperator as Op;
+        let accepts = |order| matches!(self.operator, Op::Compare(op) if op.accepts(order));
         match (value, &self.operand) {
             (_, FilterOperand::None) => {
                 matches!(value, FieldValue::Missing) == (self.operator == Op::IsNull)
             }
             (FieldValue::Number(value), FilterOperand::Number(operand)) => {
-                self.accepts(value.partial_cmp(operand))
+                accepts(value.partial_cmp(operand))
             }
             (FieldValue::Text(text), FilterOperand::Text(operand)) => match self.operator {
                 Op::Like => is_like(text, operand),
                 Op::LikeIgnoringCase => is_like(&text.to_lowercase(), &operand.to_lowercase()),
-                _ => self.accepts(Some(text.cmp(operand))),
+                _ => accepts(Some(text.cmp(operand))),
             },
             (FieldValue::Text(text), FilterOperand::List(list)) => {
                 let is_listed = list.binary_search_by(|item| item.as_str().cmp(text)).is_ok();
                 is_listed == (self.operator == Op::In)
             }
-            _ => false,
-        }
-    }
-
-    fn accepts(&self, order: Option<Ordering>) -> bool {
-        match self.operator {
-            FilterOperator::Equal => order.is_some_and(Ordering::is_eq),
-            FilterOperator::NotEqual => order.is_none_or(Ordering::is_ne),
-            FilterOperator::Less => order.is_some_and(Ordering::is_lt),
-            FilterOperator::LessOrEqual => order.is_some_and(Ordering::is_le),
-            FilterOperator::Greater => order.is_some_and(Ordering::is_gt),
-            FilterOperator::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
             _ => false,
         }
     }
@@ -125,42 +85,29 @@ pub struct OrderTerm {
     pub is_ascending: bool,
 }
 
-impl OrderTerm {
-    /// Compares two values of the field. In both directions, NaN and then missing values are last.
-    pub fn compare(&self, one: FieldValue<'_>, other: FieldValue<'_>) -> Ordering {
-        let order = match (one, other) {
-            (FieldValue::Number(one), FieldValue::Number(other)) => {
-                one.partial_cmp(&other).unwrap_or(Ordering::Equal)
-            }
-            (FieldValue::Text(one), FieldValue::Text(other)) => one.cmp(other),
-            (FieldValue::Number(_), FieldValue::Text(_)) => Ordering::Less,
-            (FieldValue::Text(_), FieldValue::Number(_)) => Ordering::Greater,
-            _ => Ordering::Equal,
-        };
-        one.rank().cmp(&other.rank()).then(if self.is_ascending { order } else { order.reverse() })
-    }
-}
-
 /// Matches SQL's `LIKE`, in which `%` is any text and `_` any character. It backtracks only to the
 /// last `%`, so the time is at most the product of the lengths.
 fn is_like(text: &str, pattern: &str) -> bool {
     let (mut text, mut pattern) = (text.chars(), pattern.chars());
-    let mut retry = None;
+    let mut backtrack_point = None;
     loop {
-        let wanted = pattern.next();
-        if wanted == Some('%') {
-            retry = Some((text.clone(), pattern.clone()));
+        let pattern_char = pattern.next();
+        if pattern_char == Some('%') {
+            backtrack_point = Some((text.clone(), pattern.clone()));
             continue;
         }
-        match (wanted, text.next()) {
+        match (pattern_char, text.next()) {
             (None, None) => return true,
-            (Some(wanted), Some(found)) if wanted == '_' || wanted == found => {}
+            (Some(pattern_char), Some(text_char))
+                if pattern_char == '_' || pattern_char == text_char => {}
             _ => {
-                let Some((from, after_wildcard)) = &mut retry else { return false };
-                if from.next().is_none() {
+                let Some((wildcard_end, after_wildcard)) = &mut backtrack_point else {
+                    return false;
+                };
+                if wildcard_end.next().is_none() {
                     return false;
                 }
-                (text, pattern) = (from.clone(), after_wildcard.clone());
+                (text, pattern) = (wildcard_end.clone(), after_wildcard.clone());
             }
         }
     }
