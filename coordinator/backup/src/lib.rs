@@ -6,11 +6,9 @@ mod directory;
 mod error;
 mod format;
 mod header;
-mod kept;
 mod location;
-#[cfg(test)]
-mod recovery_tests;
 mod restore;
+mod retention;
 mod schedule;
 mod verify;
 mod write;
@@ -21,9 +19,9 @@ pub use directory::{
 pub use error::BackupError;
 pub use format::verify_backup_file;
 pub use header::{BackupSummary, StoreSummary};
-pub use kept::{for_each_kept_state, keep_saved, prune_saved};
 pub use location::{BackupDir, backup_size};
 pub use restore::{ClusterRecovery, RecoveryReport, RestoreCa, RestoreReport, recover, restore};
+pub use retention::{for_each_kept_state, keep_saved, prune_saved};
 pub use schedule::{BackupAction, next_due};
 pub use verify::{BlobCheckReport, VerifiedBackup, inspect, verify};
 pub use write::write;

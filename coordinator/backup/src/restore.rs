@@ -1,6 +1,9 @@
 //! Disaster recovery: restores a cluster from a backup, or recovers it from the data of its last
 //! surviving coordinator.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};

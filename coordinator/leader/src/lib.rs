@@ -50,10 +50,10 @@ pub mod session;
 pub mod soft_state;
 pub mod stage_spec;
 pub mod sweep;
+#[cfg(test)]
+mod tests;
 pub mod triggers;
 pub mod upgrade;
-#[cfg(test)]
-mod version_2_tests;
 
 pub use context::LeaderContext;
 pub use deploy::{ReadText, deploy};

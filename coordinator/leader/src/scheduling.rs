@@ -4,8 +4,6 @@ pub mod demands;
 pub mod drain;
 mod failed_placements;
 pub(crate) mod gangs;
-#[cfg(test)]
-mod gpu_share_tests;
 pub(crate) mod maintenance;
 pub mod placement;
 mod preempt;
@@ -13,7 +11,5 @@ mod prefetch;
 pub mod queue_report;
 mod running_workers;
 pub mod sharing;
-#[cfg(test)]
-mod sharing_tests;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,8 @@
 //! Tests the scheduling decisions for a given state.
 
+mod gpu_shares;
+mod sharing;
+
 use std::collections::BTreeMap;
 
 use runyard_scheduler::{PassOptions, SchedulingPlan, schedule};

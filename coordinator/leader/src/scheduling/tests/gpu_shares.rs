@@ -5,7 +5,7 @@ use runyard_state::{Command, ReportWorkers, WorkerStep};
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{AttemptKey, WorkerKey};
 
-use super::placement::{cluster, emptied, without};
+use crate::scheduling::placement::{cluster, emptied, without};
 
 /// Returns a node whose only device is shared by `s-1/a` with 0.5 and `s-1/b` with 20 of 80 GiB.
 fn shared() -> (StateFixture, AttemptKey) {

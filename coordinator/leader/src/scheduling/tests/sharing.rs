@@ -10,10 +10,10 @@ use runyard_state::{
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{AttemptKey, Cause, DurationMs, Outcome, ProjectName};
 
-use super::demands::demands;
-use super::placement::{place, present};
-use super::preempt::make_room;
-use super::queue_report::queue_report;
+use crate::scheduling::demands::demands;
+use crate::scheduling::placement::{place, present};
+use crate::scheduling::preempt::make_room;
+use crate::scheduling::queue_report::queue_report;
 use crate::{AgentCapabilities, LeaderSoftState};
 
 /// A cluster with one node of 8 CPUs.
