@@ -95,7 +95,7 @@ pub fn remember_move(
     commit(data_dir, &setting)
 }
 
-/// Writes the setting to a temporary file that [`remember`] later renames into place.
+/// Writes the setting to a temporary file, so that recording it later takes only a rename.
 pub fn prepare(data_dir: &Path, location: &BlobLocation) -> Result<(), InitError> {
     write_prepared(data_dir, &setting_with_location(data_dir, location))
 }

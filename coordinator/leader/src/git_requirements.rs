@@ -117,7 +117,7 @@ pub fn version_1_warning(
     })
 }
 
-/// Like [`in_snapshot`]. `paths` lists the snapshot's files, and `read` returns the text of one.
+/// Returns the unpinned `URL@REF` keys. `paths` lists the snapshot, and `read` returns a file's text.
 fn of_stage(
     stage: &Stage,
     paths: &[&str],

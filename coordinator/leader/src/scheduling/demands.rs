@@ -46,7 +46,7 @@ pub(crate) fn demands(state: &State, now: DurationMs, per_stage_max: usize) -> D
     demands_including(state, now, per_stage_max, &[])
 }
 
-/// Like [`demands`], but no limit omits those of the `required` tasks that may be placed.
+/// Returns the tasks that may be placed at `now`. No limit omits the `required` ones among them.
 pub(super) fn demands_including(
     state: &State,
     now: DurationMs,
