@@ -8,7 +8,7 @@ use runyard_evaluation::results::{ResultsOptions, parse};
 
 type Failure = Box<dyn std::error::Error>;
 
-fn side(path: &str) -> Result<Side, Failure> {
+fn read_side(path: &str) -> Result<Side, Failure> {
     let bytes = std::fs::read(path).map_err(|error| format!("cannot read {path}: {error}"))?;
     let results = parse(&[(path, &bytes)], &ResultsOptions::default())?;
     let (label, model) = (path.to_owned(), path.to_owned());
@@ -20,16 +20,18 @@ fn main() -> Result<(), Failure> {
     let [check, candidate, champion, anchor] = &arguments[..] else {
         return Err("usage: gate_bench CHECK_JSON CANDIDATE CHAMPION ANCHOR".into());
     };
+
     let checks = vec![serde_json::from_str(check)?];
     let spec = GateSpec { checks, anchor_margin: Some(1.0), ..GateSpec::default() };
     let record = decide(&GateInput {
         spec: &spec,
-        candidate: &side(candidate)?,
-        champion: &Against::Model(side(champion)?),
-        anchor: &Against::Model(side(anchor)?),
+        candidate: &read_side(candidate)?,
+        champion: &Against::Model(read_side(champion)?),
+        anchor: &Against::Model(read_side(anchor)?),
         seed: 1,
         set_uses: 0,
     })?;
+
     std::io::Write::write_all(&mut std::io::stdout(), &record.to_bytes())?;
     Ok(())
 }

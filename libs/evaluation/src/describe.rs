@@ -14,7 +14,7 @@ use crate::stats::{MeanSummary, mcnemar_mde, mean_mde};
 impl Table {
     /// Summarizes the table, optionally comparing it with a second model's results.
     pub fn describe(&self, other: Option<&Table>) -> Description {
-        let pair = other.map(|other| self.pair(other));
+        let pair = other.map(|other| self.describe_pair(other));
         let metrics = self
             .metrics()
             .keys()
@@ -22,6 +22,7 @@ impl Table {
             .collect();
         let set_metrics = self.describe_set_metrics();
         let has_metrics = !self.metrics.is_empty() || !set_metrics.is_empty();
+
         Description {
             examples: self.len(),
             rows: self.notes.rows,
@@ -44,16 +45,20 @@ impl Table {
         pair: Option<&PairDescription>,
     ) -> ColumnDescription {
         let metric = &self.metrics[name];
-        let counted = || (0..self.len()).filter(|e| metric.is_asked(*e) && !self.dropped[*e]);
-        let examples = counted().count();
-        let is_flattered = self.rewards_errors(name);
-        let has_value =
-            |e: &usize| metric.values[*e].is_finite() && !(is_flattered && self.errors[*e]);
-        let finite: Vec<usize> = counted().filter(has_value).collect();
+        let counted_examples = || {
+            (0..self.len()).filter(|example| metric.is_asked(*example) && !self.dropped[*example])
+        };
+        let examples = counted_examples().count();
+        let rewards_errors = self.rewards_errors(name);
+        let has_value = |example: &usize| {
+            metric.values[*example].is_finite() && !(rewards_errors && self.errors[*example])
+        };
+        let finite_examples: Vec<usize> = counted_examples().filter(has_value).collect();
+
         let detectable = if metric.binary {
             let measured = pair.and_then(|pair| pair.discordance.get(name).copied());
             let discordance = measured.unwrap_or(ASSUMED_DISCORDANCE);
-            mcnemar_mde(finite.len() as u64, discordance, LEVEL, POWER)
+            mcnemar_mde(finite_examples.len() as u64, discordance, LEVEL, POWER)
         } else {
             other
                 .filter(|other| other.ids == self.ids)
@@ -62,16 +67,17 @@ impl Table {
                     let differences: Vec<f64> =
                         metric.values.iter().zip(&other.values).map(|(a, b)| a - b).collect();
                     let summary = MeanSummary::of(&differences)?;
-                    let usable = summary.n >= 2 && summary.sd.is_finite();
-                    usable.then(|| mean_mde(summary.se(), summary.n as f64 - 1.0, LEVEL, POWER))
+                    let is_usable = summary.n >= 2 && summary.sd.is_finite();
+                    is_usable.then(|| mean_mde(summary.se(), summary.n as f64 - 1.0, LEVEL, POWER))
                 })
         };
+
         ColumnDescription {
             binary: metric.binary,
             derived: metric.origin == Origin::Predictions,
             examples,
-            missing: examples - finite.len(),
-            mean: self.mean(&metric.values, &finite),
+            missing: examples - finite_examples.len(),
+            mean: self.mean(&metric.values, &finite_examples),
             detectable,
         }
     }
@@ -85,8 +91,8 @@ impl Table {
                 .errors
                 .iter()
                 .zip(&metric.values)
-                .any(|(error, value)| *error && !value.is_nan())
-            && (KnownMetric::of(name).is_some_and(|known| known.lower_is_better)
+                .any(|(is_error, value)| *is_error && !value.is_nan())
+            && (KnownMetric::of(name).is_some_and(|known_metric| known_metric.lower_is_better)
                 || metric.values.iter().any(|value| *value < 0.0))
     }
 
@@ -95,41 +101,54 @@ impl Table {
         let Some(weights) = self.weights_of(examples) else {
             return MeanSummary::of(&values).map(|summary| summary.mean);
         };
+
         let sum: f64 = values.iter().zip(&weights).map(|(value, weight)| value * weight).sum();
         Some(sum / weights.iter().sum::<f64>()).filter(|mean| mean.is_finite())
     }
 
     fn weights_of(&self, examples: &[usize]) -> Option<Vec<f64>> {
-        self.weights.as_ref().map(|all| examples.iter().map(|example| all[*example]).collect())
+        self.weights
+            .as_ref()
+            .map(|weights| examples.iter().map(|example| weights[*example]).collect())
     }
 
     fn describe_set_metrics(&self) -> BTreeMap<String, SetMetricDescription> {
         let Ok(predictions) = self.predictions() else { return BTreeMap::new() };
         let has_rows = |example: &usize| !predictions.rows(*example).is_empty();
-        let asked: Vec<usize> =
+        let covered_examples: Vec<usize> =
             (0..self.len()).filter(has_rows).filter(|example| !self.dropped[*example]).collect();
+
         let describe = |name: &str| {
-            let metric = SetMetric::parse(name).filter(|_| self.metric(name).is_none())?;
-            let mut examples = asked.clone();
+            let metric = SetMetric::parse(name)?;
+            if self.metric(name).is_some() {
+                return None;
+            }
+
+            let mut examples = covered_examples.clone();
             examples.retain(|example| set_metrics::is_complete(&metric, predictions, *example));
+
             let weights = self.weights_of(&examples);
             let score = set_metrics::score(&metric, predictions, &examples, weights.as_deref());
             let value = score.ok().map(|score| score.value).filter(|value| value.is_finite())?;
-            let missing = asked.len() - examples.len();
+            let missing = covered_examples.len() - examples.len();
             Some((name.to_owned(), SetMetricDescription { value, missing }))
         };
+
         set_metrics::applicable(predictions).into_iter().filter_map(describe).collect()
     }
 
-    fn pair(&self, other: &Table) -> PairDescription {
-        let alone = |a: &Table, b: &Table| -> Vec<String> {
+    fn describe_pair(&self, other: &Table) -> PairDescription {
+        let ids_only_in_first = |a: &Table, b: &Table| -> Vec<String> {
             a.ids.iter().filter(|id| b.ids.binary_search(id).is_err()).take(5).cloned().collect()
         };
+
         let mut discordance = BTreeMap::new();
         if self.ids == other.ids {
             for (name, metric) in self.metrics.iter().filter(|(_, metric)| metric.binary) {
-                if let Some(theirs) = other.metrics.get(name).filter(|theirs| theirs.binary) {
-                    let pairs = metric.values.iter().zip(&theirs.values);
+                if let Some(other_metric) =
+                    other.metrics.get(name).filter(|other_metric| other_metric.binary)
+                {
+                    let pairs = metric.values.iter().zip(&other_metric.values);
                     let pairs = pairs.filter(|(a, b)| !a.is_nan() && !b.is_nan());
                     let differing = pairs.clone().filter(|(a, b)| a != b).count();
                     discordance
@@ -137,13 +156,16 @@ impl Table {
                 }
             }
         }
-        let agree = |e: usize| self.target(e).zip(other.target(e)).is_none_or(|(a, b)| a == b);
+
+        let targets_agree = |example: usize| {
+            self.target(example).zip(other.target(example)).is_none_or(|(a, b)| a == b)
+        };
         PairDescription {
             same_set: self.ids == other.ids
                 && self.targets.is_some() == other.targets.is_some()
-                && (0..self.len()).all(agree),
-            only_here: alone(self, other),
-            only_there: alone(other, self),
+                && (0..self.len()).all(targets_agree),
+            only_here: ids_only_in_first(self, other),
+            only_there: ids_only_in_first(other, self),
             discordance,
         }
     }
@@ -151,10 +173,12 @@ impl Table {
     fn error_row_advice(&self) -> Option<String> {
         let errors = self.notes.error_rows;
         if self.error_rows == ErrorRows::Drop && errors > 0 {
-            let (share, limit) = (errors as f64 / self.notes.rows as f64, self.error_rows_max);
-            let consequence = match share > limit + 1e-9 {
-                true => "a gate cannot test these results, because the limit is",
-                false => "the limit is",
+            let share = errors as f64 / self.notes.rows as f64;
+            let limit = self.error_rows_max;
+            let consequence = if share > limit + 1e-9 {
+                "a gate cannot test these results, because the limit is"
+            } else {
+                "the limit is"
             };
             return Some(format!(
                 "{errors} error rows ({:.1}%) are left out; {consequence} {}%",
@@ -162,6 +186,7 @@ impl Table {
                 (limit * 1e6).round() / 1e4
             ));
         }
+
         let names = self.metrics.keys().filter(|name| self.rewards_errors(name));
         let names: Vec<String> = names.map(|name| format!("`{name}`")).collect();
         (!names.is_empty()).then(|| {
@@ -179,6 +204,7 @@ impl Table {
             notes.push("the examples have weights, and all values are weighted by them".to_owned());
         }
         notes.extend(self.error_row_advice());
+
         if !has_metrics {
             notes.push(
                 "no metrics found: add a numeric or boolean column, or y_true and y_pred; name other \
@@ -186,15 +212,19 @@ impl Table {
                     .to_owned(),
             );
         }
+
         if self.len() < 2 {
             notes.push("an evaluation set with a single example cannot be tested".to_owned());
         }
-        if let Some(groups) = looks_grouped(&self.ids).filter(|_| self.clusters.is_none()) {
+        if self.clusters.is_none()
+            && let Some(groups) = looks_grouped(&self.ids)
+        {
             notes.push(format!(
                 "the ids appear to form {groups} groups; if examples in a group are correlated, add a \
                  cluster_id column, or intervals will be too narrow"
             ));
         }
+
         if self.targets.is_none() {
             notes.push(
                 "no y_true, target, label or target_hash column: only ids can be used to check that two \
@@ -202,6 +232,7 @@ impl Table {
                     .to_owned(),
             );
         }
+
         if self.notes.seeds.len() > 1 {
             notes.push(format!(
                 "{} seeds: their mean is tested, and the interval covers variation between examples, not \
@@ -209,14 +240,15 @@ impl Table {
                 self.notes.seeds.len()
             ));
         }
+
         if let Some(pair) = pair.filter(|pair| !pair.same_set) {
             notes.push(if pair.only_here.is_empty() && pair.only_there.is_empty() {
                 "the two files have the same ids but different targets".to_owned()
             } else {
                 format!(
                     "the two files have different examples; only in this file: {}; only in the other: {}",
-                    list(&pair.only_here),
-                    list(&pair.only_there)
+                    format_ids_or_none(&pair.only_here),
+                    format_ids_or_none(&pair.only_there)
                 )
             });
         }
@@ -224,6 +256,6 @@ impl Table {
     }
 }
 
-fn list(ids: &[String]) -> String {
+fn format_ids_or_none(ids: &[String]) -> String {
     if ids.is_empty() { "none".to_owned() } else { format_first_five_ids(ids) }
 }

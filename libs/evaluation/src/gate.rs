@@ -46,5 +46,4 @@ pub use spec::{
     CheckSpec, Correction, GateSpec, Goal, IfNone, Inconclusive, MethodName, OnFail, SpecError,
     Stat,
 };
-pub(crate) use text::replace_control_chars;
 pub use verdict::Verdict;

@@ -11,7 +11,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::results::{not_finite, parse_value};
+use crate::results::{parse_non_finite, parse_value};
 
 /// Maximum number of distinct metrics per worker.
 pub const NAMES_MAX: usize = 1_000;
@@ -24,9 +24,9 @@ pub const GPU_PREFIX: &str = "runyard/gpu";
 /// Maximum length of a line in bytes, including the newline. Longer lines are skipped and reported.
 const LINE_BYTES_MAX: usize = 1 << 20;
 /// Keys that hold a line's step, in order of preference.
-const STEP: [&str; 3] = ["step", "_step", "epoch"];
+const STEP_KEYS: [&str; 3] = ["step", "_step", "epoch"];
 /// Timestamp keys. They are ignored; the time at which the line is read is used instead.
-const TIME: [&str; 3] = ["time", "timestamp", "_timestamp"];
+const TIME_KEYS: [&str; 3] = ["time", "timestamp", "_timestamp"];
 
 /// One parsed line of the metrics file.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -50,65 +50,65 @@ pub fn is_valid_name(name: &str) -> bool {
 
 /// Returns the name of a GPU sample's curve, such as `gpu0/utilization`, or `None` for a metric.
 pub fn gpu_curve_name(name: &str) -> Option<&str> {
-    name.strip_prefix("runyard/").filter(|_| name.starts_with(GPU_PREFIX))
+    if name.starts_with(GPU_PREFIX) { name.strip_prefix("runyard/") } else { None }
 }
 
 /// A streaming parser for metric lines. Input chunks may be split at any byte.
 #[derive(Debug, Default)]
 pub struct Lines {
     /// The buffered start of an incomplete line.
-    rest: Vec<u8>,
+    partial_line: Vec<u8>,
     /// Whether the remainder of an overlong line is being skipped.
-    skips: bool,
+    is_skipping: bool,
     /// The number of completed lines.
-    ended: u64,
+    completed_lines: u64,
 }
 
 impl Lines {
-    /// Feeds the next chunk of input and calls `take` for each line it completes. Blank lines are
-    /// counted but not passed on.
-    pub fn push(&mut self, bytes: &[u8], mut take: impl FnMut(Line)) {
+    /// Feeds the next chunk of input and calls `on_line` for each line it completes. Blank lines
+    /// are counted but not passed on.
+    pub fn push(&mut self, bytes: &[u8], mut on_line: impl FnMut(Line)) {
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            if !self.skips {
-                self.rest.extend_from_slice(part);
+            if !self.is_skipping {
+                self.partial_line.extend_from_slice(part);
             }
-            if self.rest.len() > LINE_BYTES_MAX {
+            if self.partial_line.len() > LINE_BYTES_MAX {
                 let refused = Some(format!("longer than {LINE_BYTES_MAX} bytes"));
-                take(Line { number: self.ended + 1, refused, ..Line::default() });
-                self.rest = Vec::new();
-                self.skips = true;
+                on_line(Line { number: self.completed_lines + 1, refused, ..Line::default() });
+                self.partial_line = Vec::new();
+                self.is_skipping = true;
             }
             if part.ends_with(b"\n") {
-                self.end(&mut take);
+                self.end_line(&mut on_line);
             }
         }
     }
 
     /// Signals the end of input. Any remaining bytes are parsed as a final line.
-    pub fn finish(&mut self, mut take: impl FnMut(Line)) {
-        self.end(&mut take);
+    pub fn finish(&mut self, mut on_line: impl FnMut(Line)) {
+        self.end_line(&mut on_line);
     }
 
-    fn end(&mut self, take: &mut impl FnMut(Line)) {
-        self.ended += 1;
-        let skipped = std::mem::take(&mut self.skips);
-        if !skipped && !self.rest.iter().all(u8::is_ascii_whitespace) {
-            take(read(self.ended, &self.rest));
+    fn end_line(&mut self, on_line: &mut impl FnMut(Line)) {
+        self.completed_lines += 1;
+        let was_skipped = std::mem::take(&mut self.is_skipping);
+        if !was_skipped && !self.partial_line.iter().all(u8::is_ascii_whitespace) {
+            on_line(parse_line(self.completed_lines, &self.partial_line));
         }
-        self.rest.clear();
+        self.partial_line.clear();
     }
 }
 
-fn read(number: u64, bytes: &[u8]) -> Line {
+fn parse_line(number: u64, bytes: &[u8]) -> Line {
     let mut line = Line { number, ..Line::default() };
-    match object(bytes) {
-        Ok(object) => line.take(object),
-        Err(why) => line.refuse(why),
+    match parse_object(bytes) {
+        Ok(object) => line.read_object(object),
+        Err(reason) => line.refuse(reason),
     }
     line
 }
 
-fn object(bytes: &[u8]) -> Result<Map<String, Value>, String> {
+fn parse_object(bytes: &[u8]) -> Result<Map<String, Value>, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "invalid UTF-8")?;
     match parse_value(text) {
         Ok(Value::Object(object)) => Ok(object),
@@ -118,21 +118,25 @@ fn object(bytes: &[u8]) -> Result<Map<String, Value>, String> {
 }
 
 impl Line {
-    fn take(&mut self, mut object: Map<String, Value>) {
-        self.step = STEP.iter().find_map(|key| whole(object.get(*key)?));
+    fn read_object(&mut self, mut object: Map<String, Value>) {
+        self.step = STEP_KEYS.iter().find_map(|key| parse_step(object.get(*key)?));
+
         if let (Some(Value::String(name)), Some(value)) = (object.get("name"), object.get("value"))
         {
             self.at_ms = object.get(AT_MS_KEY).and_then(Value::as_u64);
-            match number(value) {
-                Some(value) => self.put(name.clone(), value),
+            match parse_number(value) {
+                Some(value) => self.add_metric(name.clone(), value),
                 None => self.refuse("`value` is not a number".into()),
             }
             return;
         }
-        object.retain(|name, _| !STEP.contains(&name.as_str()) && !TIME.contains(&name.as_str()));
+
+        object.retain(|name, _| {
+            !STEP_KEYS.contains(&name.as_str()) && !TIME_KEYS.contains(&name.as_str())
+        });
         for (name, value) in object {
-            if let Some(value) = number(&value) {
-                self.put(name, value);
+            if let Some(value) = parse_number(&value) {
+                self.add_metric(name, value);
             }
         }
         if self.values.is_empty() {
@@ -140,12 +144,13 @@ impl Line {
         }
     }
 
-    fn put(&mut self, name: String, value: f64) {
+    fn add_metric(&mut self, name: String, value: f64) {
         if !is_valid_name(&name) {
-            let shown: String = name.chars().take(40).flat_map(char::escape_default).collect();
+            let escaped_name: String =
+                name.chars().take(40).flat_map(char::escape_default).collect();
             self.refuse(format!(
-                "invalid metric name `{shown}` (must be 1 to {NAME_BYTES_MAX} bytes, without control \
-                 characters)"
+                "invalid metric name `{escaped_name}` (must be 1 to {NAME_BYTES_MAX} bytes, \
+                 without control characters)"
             ));
         } else {
             self.values.push((name, value));
@@ -153,24 +158,26 @@ impl Line {
     }
 
     /// Records a rejection reason, unless there already is one.
-    fn refuse(&mut self, why: String) {
-        self.refused.get_or_insert(why);
+    fn refuse(&mut self, reason: String) {
+        self.refused.get_or_insert(reason);
     }
 }
 
-fn number(value: &Value) -> Option<f64> {
+fn parse_number(value: &Value) -> Option<f64> {
     match value {
         Value::Number(number) => number.as_f64(),
-        Value::Bool(truth) => Some(f64::from(u8::from(*truth))),
-        Value::String(text) => not_finite(text),
+        Value::Bool(flag) => Some(f64::from(u8::from(*flag))),
+        Value::String(text) => parse_non_finite(text),
         Value::Null | Value::Array(_) | Value::Object(_) => None,
     }
 }
 
 /// Parses a step. Whole floats such as `3.0` are accepted; fractional values give `None`.
-fn whole(value: &Value) -> Option<i64> {
-    let exact = |number: f64| number.fract() == 0.0 && number.abs() <= 2_f64.powi(53);
-    value.as_i64().or_else(|| value.as_f64().filter(|number| exact(*number)).map(|it| it as i64))
+fn parse_step(value: &Value) -> Option<i64> {
+    let is_exact = |number: f64| number.fract() == 0.0 && number.abs() <= 2_f64.powi(53);
+    value
+        .as_i64()
+        .or_else(|| value.as_f64().filter(|number| is_exact(*number)).map(|number| number as i64))
 }
 
 #[cfg(test)]

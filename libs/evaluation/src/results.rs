@@ -31,11 +31,13 @@ mod slices;
 mod table;
 
 pub(crate) use categories::Categories;
-pub(crate) use cell::not_finite;
+pub(crate) use cell::parse_non_finite;
 pub(crate) use description::{ASSUMED_DISCORDANCE, LEVEL, POWER};
 pub use description::{ColumnDescription, Description, PairDescription, SetMetricDescription};
 pub use error::ResultsError;
-pub(crate) use error::{format_first_five_ids, quote_cell, quote_cells, without_cell_values};
+pub(crate) use error::{
+    format_first_five_ids, quote_cell, quote_cells, replace_control_chars, without_cell_values,
+};
 pub use files::{Results, ResultsPart, parse, parse_parts};
 pub use flat::FlatMetrics;
 pub(crate) use grouping::looks_grouped;

@@ -49,8 +49,9 @@ pub(crate) fn is_complete(metric: &SetMetric, predictions: &Predictions, example
     if example + 1 >= predictions.starts.len() {
         return false;
     }
+
     let has_truth = |row| truth.as_ref().is_none_or(|labels| labels.get(row).is_some());
-    let is_scored = |row: usize, only: Option<&[f64]>| match only {
+    let is_scored = |row: usize, class_scores: Option<&[f64]>| match class_scores {
         Some(column) => !column[row].is_nan(),
         None => scores.iter().all(|(_, column)| !column[row].is_nan()),
     };
@@ -69,6 +70,7 @@ pub(crate) fn is_complete(metric: &SetMetric, predictions: &Predictions, example
         }
         _ => predicted.as_ref().is_none_or(|labels| labels.get(row).is_some()),
     };
+
     let mut rows = predictions.rows(example);
     !rows.is_empty() && rows.all(is_row_complete)
 }
@@ -89,6 +91,7 @@ pub(crate) fn score(
             _ => unsuitable("some examples lack a ground truth or a prediction; fill them in"),
         });
     }
+
     let rows = Rows::new(predictions, examples, weights);
     let score = match metric {
         SetMetric::F1(average) => ratios::score(Ratio::F1, average, &rows),
@@ -105,6 +108,7 @@ pub(crate) fn score(
         SetMetric::R2 => regression::r2(&rows),
         _ => Err(unsuitable("this metric cannot be computed; write it as a results column")),
     }?;
+
     let figures = [score.value, score.step, score.bias];
     if !figures.iter().chain(&score.influence).all(|figure| figure.is_finite()) {
         return Err(undefined("some values or weights are infinite, or too large to square"));
@@ -117,9 +121,11 @@ pub(crate) fn score(
 pub(crate) fn applicable(predictions: &Predictions) -> Vec<&'static str> {
     /// With more classes than this and few rows in each, the labels are free text or numbers.
     const FEW_CLASSES: usize = 20;
+
     let Predictions { classes, errors, multi_label, scores, .. } = predictions;
     let is_binary = classes::is_binary(predictions);
     let has_errors = errors.contains(&true);
+
     let mut names = Vec::new();
     if is_binary {
         names.extend(["f1", "precision", "recall", "balanced_accuracy", "mcc"]);
@@ -131,6 +137,7 @@ pub(crate) fn applicable(predictions: &Predictions) -> Vec<&'static str> {
         names.extend(["f1_macro", "precision_macro", "recall_macro", "balanced_accuracy", "mcc"]);
         names.extend(["roc_auc_ovr", "average_precision_macro"]);
     }
+
     let mut all_scores = scores.iter().flat_map(|(_, column)| column);
     if !has_errors && all_scores.all(|score| score.is_nan() || (0.0..=1.0).contains(score)) {
         names.push("ece");
@@ -138,6 +145,7 @@ pub(crate) fn applicable(predictions: &Predictions) -> Vec<&'static str> {
     if !has_errors && (!is_binary || predictions.predicted.is_none()) {
         names.extend(["rmse", "r2"]);
     }
+
     names.retain(|name| {
         SetMetric::parse(name).is_some_and(|metric| {
             !matches!(score(&metric, predictions, &[], None), Err(SetMetricError::Unsuitable(_)))

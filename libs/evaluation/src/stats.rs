@@ -48,7 +48,7 @@ pub(crate) mod test_random {
 
     impl Random {
         pub(crate) fn new(seed: u64) -> Self {
-            Self(super::bootstrap::stream(seed))
+            Self(super::bootstrap::seeded_rng(seed))
         }
 
         /// Returns a uniform value in `[0, 1)`.

@@ -10,14 +10,15 @@ pub struct AmountError(pub String);
 /// Parses a margin or bound: `0.02`, `2pt` and `2%` all give 0.02. A plain number is in the
 /// metric's own unit.
 pub fn parse_amount(text: &str) -> Result<f64, AmountError> {
-    let refused = || AmountError(text.to_owned());
+    let invalid = || AmountError(text.to_owned());
     let text = text.trim();
     let points = text.strip_suffix("pt").or_else(|| text.strip_suffix('%'));
     let (digits, divisor) = points.map_or((text, 1.0), |digits| (digits.trim_end(), 100.0));
+
     // Divide by 100 so that `2pt` is exactly the same float as `0.02`; multiplying by 0.01 can
     // round differently.
-    let amount = digits.parse::<f64>().map_err(|_| refused())? / divisor;
-    if amount.is_finite() { Ok(amount) } else { Err(refused()) }
+    let amount = digits.parse::<f64>().map_err(|_| invalid())? / divisor;
+    if amount.is_finite() { Ok(amount) } else { Err(invalid()) }
 }
 
 #[cfg(test)]

@@ -32,10 +32,11 @@ impl Case {
     }
 
     /// Returns the share of wrong passes: that of a `min` or of a `max`, whichever is larger.
-    fn wrong_passes(&self, truth: f64, units: usize, runs: u32) -> f64 {
+    fn wrong_pass_rate(&self, true_value: f64, units: usize, runs: u32) -> f64 {
         let mut random = Random::new(units as u64);
         let check = CheckSpec { stat: self.stat, ..CheckSpec::default() };
-        let (mut above, mut below) = (0, 0);
+
+        let (mut wrong_min_passes, mut wrong_max_passes) = (0, 0);
         for run in 0..runs {
             let mut draw = Draw::new(&mut random, self.layout, units);
             let Some(sample) = self.population.sample(&mut draw) else { continue };
@@ -45,11 +46,13 @@ impl Case {
                 estimator = named_estimator(method, &check, &sample, Some(resamples), estimator)
                     .expect("a suitable method");
             }
+
             let interval = estimator.interval(ALPHA);
-            above += u32::from(interval.low > truth);
-            below += u32::from(interval.high < truth);
+            wrong_min_passes += u32::from(interval.low > true_value);
+            wrong_max_passes += u32::from(interval.high < true_value);
         }
-        f64::from(above.max(below)) / f64::from(runs)
+
+        f64::from(wrong_min_passes.max(wrong_max_passes)) / f64::from(runs)
     }
 
     fn name(&self) -> String {
@@ -61,14 +64,16 @@ impl Case {
 }
 
 /// The cases in which the level is promised.
-fn promised() -> Vec<Case> {
+fn promised_cases() -> Vec<Case> {
     use Layout::{Clustered, Plain, Weighted};
     use Population::{LogNormal, Normal, PairedLogNormal, PairedShare, RareZeros, Set, Share};
+
     let mut cases = Vec::new();
     for population in [Share(0.95), PairedShare, LogNormal, PairedLogNormal] {
         cases.extend([Plain, Clustered, Weighted].map(|layout| Case::new(population, layout)));
     }
     cases.extend([Share(0.7), Normal, RareZeros].map(|population| Case::new(population, Plain)));
+
     for (population, q, layout) in [
         (LogNormal, 0.95, Plain),
         (LogNormal, 0.95, Clustered),
@@ -78,6 +83,7 @@ fn promised() -> Vec<Case> {
     ] {
         cases.push(Case { stat: Stat::Quantile(q), ..Case::new(population, layout) });
     }
+
     for (metric, layout) in [
         ("f1", Plain),
         ("f1", Clustered),
@@ -93,14 +99,18 @@ fn promised() -> Vec<Case> {
     ] {
         cases.extend([false, true].map(|paired| Case::new(Set { metric, paired }, layout)));
     }
-    cases.extend(named(&[(MethodName::Bca, LogNormal), (MethodName::Percentile, Normal)]));
-    cases.extend(named(&[(MethodName::ClopperPearson, Share(0.95))]));
+
+    cases.extend(named_method_cases(&[
+        (MethodName::Bca, LogNormal),
+        (MethodName::Percentile, Normal),
+    ]));
+    cases.extend(named_method_cases(&[(MethodName::ClopperPearson, Share(0.95))]));
     cases
 }
 
 /// The textbook methods, which a check gets only by naming them.
-fn textbook() -> Vec<Case> {
-    named(&[
+fn textbook_cases() -> Vec<Case> {
+    named_method_cases(&[
         (MethodName::T, Population::LogNormal),
         (MethodName::Wilson, Population::Share(0.95)),
         (MethodName::Newcombe, Population::PairedShare),
@@ -108,7 +118,7 @@ fn textbook() -> Vec<Case> {
     ])
 }
 
-fn named(cases: &[(MethodName, Population)]) -> Vec<Case> {
+fn named_method_cases(cases: &[(MethodName, Population)]) -> Vec<Case> {
     let case = |(method, population): &(MethodName, Population)| Case {
         method: Some(*method),
         ..Case::new(*population, Layout::Plain)
@@ -120,12 +130,14 @@ fn named(cases: &[(MethodName, Population)]) -> Vec<Case> {
 /// [`EXCESS_MAX`] and three standard errors.
 fn measure(cases: &[Case], sizes: &[usize], runs: u32) -> (String, Vec<String>) {
     let limit = ALPHA + EXCESS_MAX + 3.0 * (ALPHA * (1.0 - ALPHA) / f64::from(runs)).sqrt();
-    let (mut table, mut excessive) = (String::new(), Vec::new());
+
+    let mut table = String::new();
+    let mut excessive = Vec::new();
     for case in cases {
-        let truth = case.population.truth(case.stat, 100 * runs as usize);
+        let true_value = case.population.true_value(case.stat, 100 * runs as usize);
         let _ = write!(table, "| {} |", case.name());
         for units in sizes {
-            let rate = case.wrong_passes(truth, *units, runs);
+            let rate = case.wrong_pass_rate(true_value, *units, runs);
             let _ = write!(table, " {:.1} |", rate * 100.0);
             if rate > limit {
                 excessive.push(format!("{}, {units} units: {rate}", case.name()));
@@ -138,13 +150,13 @@ fn measure(cases: &[Case], sizes: &[usize], runs: u32) -> (String, Vec<String>) 
 
 #[test]
 fn wrong_passes_stay_at_the_level_in_small_samples() {
-    let (table, excessive) = measure(&promised(), &SIZES[..3], 400);
+    let (table, excessive) = measure(&promised_cases(), &SIZES[..3], 400);
     assert!(excessive.is_empty(), "{excessive:#?}\n{table}");
 }
 
 #[test]
 fn the_simulation_detects_a_method_that_passes_too_often() {
-    let (table, excessive) = measure(&textbook()[..1], &SIZES[1..3], 400);
+    let (table, excessive) = measure(&textbook_cases()[..1], &SIZES[1..3], 400);
     assert_eq!(excessive.len(), 2, "Student's interval on skewed data: {table}");
 }
 
@@ -153,7 +165,7 @@ fn the_simulation_detects_a_method_that_passes_too_often() {
 #[ignore = "long: simulates samples of up to 2,500 examples"]
 fn wrong_passes_stay_at_the_level_at_every_size() {
     let runs = if cfg!(debug_assertions) { 400 } else { 4000 };
-    let (table, excessive) = measure(&promised(), &SIZES, runs);
-    println!("{table}{}", measure(&textbook(), &SIZES, runs).0);
+    let (table, excessive) = measure(&promised_cases(), &SIZES, runs);
+    println!("{table}{}", measure(&textbook_cases(), &SIZES, runs).0);
     assert!(excessive.is_empty(), "{excessive:#?}");
 }

@@ -69,26 +69,32 @@ pub struct WorseExample {
 
 /// Summarizes the changes; `None` if the two models' results cannot be compared.
 pub(crate) fn summarize(input: &GateInput<'_>) -> Option<ChangeSummary> {
-    let (spec, Against::Model(champion)) = (input.spec, input.champion) else { return None };
-    let (ours, theirs) = join(input.candidate, champion, spec.stored).ok()?;
-    let has_names = !spec.show.is_empty() || spec.checks.iter().any(|check| check.by.is_some());
-    let mut sliced = if has_names { sample_columns(ours) } else { BTreeMap::new() };
-    let find = |name: &String| find_column(sliced.keys(), name).map(str::to_owned);
+    let spec = input.spec;
+    let Against::Model(champion) = input.champion else { return None };
+    let (candidate, baseline) = join(input.candidate, champion, spec.stored).ok()?;
+
+    let names_columns = !spec.show.is_empty() || spec.checks.iter().any(|check| check.by.is_some());
+    let mut value_counts = if names_columns { sample_columns(candidate) } else { BTreeMap::new() };
+    let find = |name: &String| find_column(value_counts.keys(), name).map(str::to_owned);
     let columns: Vec<String> = spec.show.iter().filter_map(find).collect();
-    let is_id = |name: &str| name.eq_ignore_ascii_case(&ours.notes().id_column);
+
+    let is_id = |name: &str| name.eq_ignore_ascii_case(&candidate.notes().id_column);
     let unknown = spec.show.iter().filter(|name| find(name).is_none() && !is_id(name));
     let unknown_columns = unknown.cloned().collect();
-    let by: Vec<String> = spec.checks.iter().filter_map(|check| find(check.by.as_ref()?)).collect();
-    sliced.retain(|column, _| columns.contains(column) || by.contains(column));
 
-    let changes = |(diff, checks): (Diff<'_>, Vec<&CheckSpec>)| {
-        let is_set_metric = |metric: &String| ours.find_metric(metric).is_err();
+    let by_columns: Vec<String> =
+        spec.checks.iter().filter_map(|check| find(check.by.as_ref()?)).collect();
+    value_counts.retain(|column, _| columns.contains(column) || by_columns.contains(column));
+
+    let score_changes = |(diff, checks): (Diff<'_>, Vec<&CheckSpec>)| {
+        let is_set_metric = |metric: &String| candidate.find_metric(metric).is_err();
         let mut stands_in_for: Vec<String> =
             checks.iter().map(|check| check.metric.clone()).filter(is_set_metric).collect();
         stands_in_for.sort();
         stands_in_for.dedup();
+
         let worst = diff.worse(EXAMPLES_MAX);
-        let mut slices = diff.slices_of(&sliced, SLICES_MAX);
+        let mut slices = diff.slices_of(&value_counts, SLICES_MAX);
         slices.iter_mut().for_each(|slice| slice.value = shorten(&slice.value, CELL_CHARS_MAX));
         ScoreChanges {
             score: diff.score().to_owned(),
@@ -97,25 +103,27 @@ pub(crate) fn summarize(input: &GateInput<'_>) -> Option<ChangeSummary> {
             checks: checks.iter().map(|check| check.name.clone()).collect(),
             stands_in_for,
             counts: diff.counts(),
-            worst: worst.iter().map(|change| example(ours, change, &columns)).collect(),
+            worst: worst.iter().map(|change| worse_example(candidate, change, &columns)).collect(),
             slices,
         }
     };
-    let scores: Vec<_> = diffs(spec, ours, theirs).into_iter().map(changes).collect();
+
+    let scores: Vec<_> =
+        distinct_diffs(spec, candidate, baseline).into_iter().map(score_changes).collect();
     (!scores.is_empty()).then_some(ChangeSummary { scores, columns, unknown_columns })
 }
 
 /// Returns one diff per distinct score, with the checks that use it.
-fn diffs<'a>(
+fn distinct_diffs<'a>(
     spec: &'a GateSpec,
-    ours: &'a Table,
-    theirs: &'a Table,
+    candidate: &'a Table,
+    baseline: &'a Table,
 ) -> Vec<(Diff<'a>, Vec<&'a CheckSpec>)> {
     let mut diffs: Vec<(Diff<'a>, Vec<&CheckSpec>)> = Vec::new();
     for check in &spec.checks {
-        let Ok(diff) = Diff::new(ours, theirs, check) else { continue };
-        match diffs.iter().position(|(known, _)| known.is_same_as(&diff)) {
-            Some(known) => diffs[known].1.push(check),
+        let Ok(diff) = Diff::new(candidate, baseline, check) else { continue };
+        match diffs.iter().position(|(existing, _)| existing.is_same_as(&diff)) {
+            Some(index) => diffs[index].1.push(check),
             None if diffs.len() < SCORES_MAX => diffs.push((diff, vec![check])),
             None => {}
         }
@@ -123,7 +131,7 @@ fn diffs<'a>(
     diffs
 }
 
-fn example(table: &Table, change: &ExampleChange, columns: &[String]) -> WorseExample {
+fn worse_example(table: &Table, change: &ExampleChange, columns: &[String]) -> WorseExample {
     let cells = table.cells(change.example);
     let cell = |column| cells.get(column).map(|text| shorten(text, CELL_CHARS_MAX));
     WorseExample {

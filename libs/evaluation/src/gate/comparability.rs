@@ -6,59 +6,78 @@ use crate::results::{Results, Table};
 
 /// Python snippet that writes per-example rows, suggested to users whose results contain only
 /// aggregate numbers.
-const THREE_LINES: &str = "\
+const WRITE_ROWS_SNIPPET: &str = "\
 import csv, os
 with open(os.path.join(os.environ.get(\"RUNYARD_RESULTS\", \"/tmp\"), \"rows.csv\"), \"w\", newline=\"\") as f:
     csv.writer(f).writerows([(\"id\", \"y_true\", \"y_pred\"), *zip(ids, y_true, y_pred)])";
 
 /// Returns the rows of both sides if they cover the same examples under the same evaluation, or the
-/// reason they are not comparable. With `stored`, the evaluation and the targets may differ, but
-/// the examples must still match.
+/// reason they are not comparable. With `allows_stored`, the evaluation and the targets may differ,
+/// but the examples must still match.
 pub(crate) fn join<'a>(
     candidate: &'a Side,
-    other: &'a Side,
-    stored: bool,
+    baseline: &'a Side,
+    allows_stored: bool,
 ) -> Result<(&'a Table, &'a Table), String> {
-    let (ours, theirs) = (rows(candidate)?, rows(other)?);
-    if candidate.evaluation_key != other.evaluation_key && !stored {
+    let (candidate_table, baseline_table) = (table_of(candidate)?, table_of(baseline)?);
+    if candidate.evaluation_key != baseline.evaluation_key && !allows_stored {
         return Err(format!(
             "{} and {} were scored by different evaluations (code, data or parameters differ); evaluate {} \
              with the current one, or allow the comparison with `against: {{ stored: allow }}`",
-            candidate.label, other.label, other.label
+            candidate.label, baseline.label, baseline.label
         ));
     }
-    if ours.ids() != theirs.ids() {
-        return Err(unmatched(candidate, ours, other, theirs));
+
+    if candidate_table.ids() != baseline_table.ids() {
+        return Err(describe_unmatched_examples(
+            candidate,
+            candidate_table,
+            baseline,
+            baseline_table,
+        ));
     }
-    if ours.targets.is_some() != theirs.targets.is_some() {
+
+    if candidate_table.targets.is_some() != baseline_table.targets.is_some() {
         return Err("only one of the two results has targets (y_true, target, label)".to_owned());
     }
-    if !stored {
+    if !allows_stored {
         // An error row may lack its target.
-        let differs =
-            |e: &usize| ours.target(*e).zip(theirs.target(*e)).is_some_and(|(a, b)| a != b);
-        let differing: Vec<&String> =
-            (0..ours.len()).filter(differs).map(|e| &ours.ids[e]).collect();
-        if !differing.is_empty() {
+        let target_differs = |example: &usize| {
+            candidate_table
+                .target(*example)
+                .zip(baseline_table.target(*example))
+                .is_some_and(|(a, b)| a != b)
+        };
+        let differing_ids: Vec<&String> = (0..candidate_table.len())
+            .filter(target_differs)
+            .map(|example| &candidate_table.ids[example])
+            .collect();
+        if !differing_ids.is_empty() {
             return Err(format!(
                 "the targets of {} examples differ between {} and {}: {}",
-                differing.len(),
+                differing_ids.len(),
                 candidate.label,
-                other.label,
-                five(&differing)
+                baseline.label,
+                format_ids(&differing_ids)
             ));
         }
     }
+
     // An error row may lack its weight and cluster too.
-    let answered: Vec<usize> =
-        (0..ours.len()).filter(|e| !ours.errors[*e] && !theirs.errors[*e]).collect();
-    let same_clusters = ours.clusters == theirs.clusters
-        || clusters(ours, &answered) == clusters(theirs, &answered);
-    if !same_clusters || weights(ours, &answered) != weights(theirs, &answered) {
-        let what = if same_clusters { "weight" } else { "cluster_id" };
-        return Err(format!("`{what}` differs between {} and {}", candidate.label, other.label));
+    let answered: Vec<usize> = (0..candidate_table.len())
+        .filter(|example| !candidate_table.errors[*example] && !baseline_table.errors[*example])
+        .collect();
+    let same_clusters = candidate_table.clusters == baseline_table.clusters
+        || clusters(candidate_table, &answered) == clusters(baseline_table, &answered);
+    if !same_clusters || weights(candidate_table, &answered) != weights(baseline_table, &answered) {
+        let column = if same_clusters { "weight" } else { "cluster_id" };
+        return Err(format!(
+            "`{column}` differs between {} and {}",
+            candidate.label, baseline.label
+        ));
     }
-    Ok((ours, theirs))
+
+    Ok((candidate_table, baseline_table))
 }
 
 fn clusters(table: &Table, examples: &[usize]) -> Option<(Vec<usize>, usize)> {
@@ -69,34 +88,42 @@ fn weights(table: &Table, examples: &[usize]) -> Option<Vec<f64>> {
     unequal_weights(table.weights.as_ref()?, examples)
 }
 
-fn rows(side: &Side) -> Result<&Table, String> {
+fn table_of(side: &Side) -> Result<&Table, String> {
     match &side.results {
         Ok(Results::Rows(table)) => Ok(table),
         Err(reason) => Err(format!("results of {}: {reason}", side.label)),
         Ok(Results::Flat(_)) => Err(format!(
             "{} has no per-example rows, which a comparison requires. Write them with these three \
-             lines:\n{THREE_LINES}",
+             lines:\n{WRITE_ROWS_SNIPPET}",
             side.label
         )),
     }
 }
 
-fn unmatched(candidate: &Side, ours: &Table, other: &Side, theirs: &Table) -> String {
-    let alone = |a: &'_ Table, b: &Table| -> Vec<String> {
+fn describe_unmatched_examples(
+    candidate: &Side,
+    candidate_table: &Table,
+    baseline: &Side,
+    baseline_table: &Table,
+) -> String {
+    let ids_only_in_first = |a: &'_ Table, b: &Table| -> Vec<String> {
         a.ids.iter().filter(|id| b.ids.binary_search(id).is_err()).cloned().collect()
     };
-    let part = |label: &str, ids: Vec<String>| match ids.len() {
+    let describe_side = |label: &str, ids: Vec<String>| match ids.len() {
         0 => format!("none only in {label}"),
-        count => format!("{count} only in {label}: {}", five(&ids.iter().collect::<Vec<_>>())),
+        count => {
+            format!("{count} only in {label}: {}", format_ids(&ids.iter().collect::<Vec<_>>()))
+        }
     };
+
     format!(
         "the examples do not match: {}; {}",
-        part(&candidate.label, alone(ours, theirs)),
-        part(&other.label, alone(theirs, ours))
+        describe_side(&candidate.label, ids_only_in_first(candidate_table, baseline_table)),
+        describe_side(&baseline.label, ids_only_in_first(baseline_table, candidate_table))
     )
 }
 
 /// Formats up to five example IDs for a message.
-fn five(ids: &[&String]) -> String {
+fn format_ids(ids: &[&String]) -> String {
     crate::results::format_first_five_ids(ids.iter().map(|id| id.as_str()))
 }

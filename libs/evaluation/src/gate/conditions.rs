@@ -16,28 +16,30 @@ const SLICES_MAX: usize = 200;
 
 /// Evaluates every condition of a check. Returns an empty list if the check only compares with a
 /// champion, there is no champion yet, and the gate allows that.
-pub(crate) fn judge(input: &GateInput<'_>, check: &CheckSpec) -> Vec<ConditionRecord> {
+pub(crate) fn evaluate_check(input: &GateInput<'_>, check: &CheckSpec) -> Vec<ConditionRecord> {
     let mut records = Vec::new();
     let bounds = [(ConditionKind::Min, check.min), (ConditionKind::Max, check.max)];
-    for (kind, bound) in bounds.into_iter().filter_map(|(kind, b)| Some((kind, b?))) {
-        records.extend(absolute(&question(input, check, kind, bound), input.candidate));
+    for (kind, bound) in bounds.into_iter().filter_map(|(kind, bound)| Some((kind, bound?))) {
+        records.extend(evaluate_bound(&condition_spec(input, check, kind, bound), input.candidate));
     }
+
     let Some(margin) = check.margin else {
         return records;
     };
-    let lenient = input.spec.if_none == IfNone::Absolute;
-    if !(lenient && *input.champion == Against::Nothing) {
-        let question = question(input, check, ConditionKind::Margin, margin);
-        records.extend(relative(input, &question, input.champion, "champion"));
+    let skips_champion =
+        input.spec.if_none == IfNone::Absolute && *input.champion == Against::Nothing;
+    if !skips_champion {
+        let condition = condition_spec(input, check, ConditionKind::Margin, margin);
+        records.extend(evaluate_margin(input, &condition, input.champion, "champion"));
     }
     if let Some(margin) = input.spec.anchor_margin {
-        let question = question(input, check, ConditionKind::AnchorMargin, margin);
-        records.extend(relative(input, &question, input.anchor, "anchor"));
+        let condition = condition_spec(input, check, ConditionKind::AnchorMargin, margin);
+        records.extend(evaluate_margin(input, &condition, input.anchor, "anchor"));
     }
     records
 }
 
-fn question<'a>(
+fn condition_spec<'a>(
     input: &GateInput<'a>,
     check: &'a CheckSpec,
     kind: ConditionKind,
@@ -47,101 +49,117 @@ fn question<'a>(
     ConditionSpec { check, kind, bound, alpha, seed: input.seed, resamples: input.spec.resamples }
 }
 
-fn absolute(question: &ConditionSpec<'_>, candidate: &Side) -> Vec<ConditionRecord> {
+fn evaluate_bound(condition: &ConditionSpec<'_>, candidate: &Side) -> Vec<ConditionRecord> {
     match &candidate.results {
-        Ok(Results::Flat(flat)) => vec![question.evaluate_on_aggregate(flat)],
-        Ok(Results::Rows(table)) => evaluate_per_slice(question, table, None),
+        Ok(Results::Flat(flat)) => vec![condition.evaluate_on_aggregate(flat)],
+        Ok(Results::Rows(table)) => evaluate_per_slice(condition, table, None),
         Err(reason) => {
             vec![
-                question
+                condition
                     .cannot_test_record(None, format!("results of {}: {reason}", candidate.label)),
             ]
         }
     }
 }
 
-fn relative(
+fn evaluate_margin(
     input: &GateInput<'_>,
-    question: &ConditionSpec<'_>,
+    condition: &ConditionSpec<'_>,
     against: &Against,
-    what: &'static str,
+    role: &'static str,
 ) -> Vec<ConditionRecord> {
-    let other = match against {
+    let baseline = match against {
         Against::Model(side) => side,
         Against::Broken(reason) => {
             return vec![
-                question
-                    .cannot_test_record(None, format!("the {what} was not evaluated: {reason}")),
+                condition
+                    .cannot_test_record(None, format!("the {role} was not evaluated: {reason}")),
             ];
         }
         Against::Nothing => {
             let reason = format!(
-                "there is no {what} to compare with; set `if-none: absolute` to check only the bounds"
+                "there is no {role} to compare with; set `if-none: absolute` to check \
+                 only the bounds"
             );
-            return vec![question.cannot_test_record(None, reason)];
+            return vec![condition.cannot_test_record(None, reason)];
         }
     };
-    if !other.model.is_empty() && input.candidate.model == other.model {
+
+    if !baseline.model.is_empty() && input.candidate.model == baseline.model {
         // Identical models pass without a test: random noise could make them look different, and no
         // number of examples could prove them equal.
         let reason =
-            format!("the candidate is byte-identical to the {what}, so it cannot be worse");
+            format!("the candidate is byte-identical to the {role}, so it cannot be worse");
         return vec![ConditionRecord {
             verdict: Verdict::Pass,
-            ..question.cannot_test_record(None, reason)
+            ..condition.cannot_test_record(None, reason)
         }];
     }
-    match join(input.candidate, other, input.spec.stored) {
-        Ok((ours, theirs)) => evaluate_per_slice(question, ours, Some((theirs, what))),
-        Err(reason) => vec![question.cannot_test_record(None, reason)],
+
+    match join(input.candidate, baseline, input.spec.stored) {
+        Ok((candidate_table, baseline_table)) => {
+            evaluate_per_slice(condition, candidate_table, Some((baseline_table, role)))
+        }
+        Err(reason) => vec![condition.cannot_test_record(None, reason)],
     }
 }
 
 /// `baseline` is the other model's results and its role.
 fn evaluate_per_slice(
-    question: &ConditionSpec<'_>,
+    condition: &ConditionSpec<'_>,
     table: &Table,
     baseline: Option<(&Table, &'static str)>,
 ) -> Vec<ConditionRecord> {
     let evaluate = || -> Result<Vec<ConditionRecord>, String> {
-        let name = &question.check.metric;
+        let name = &condition.check.metric;
         let evidence = Evidence {
             candidate: Scores::of(table, name, "candidate")?,
             baseline: baseline.map(|(table, role)| Scores::of(table, name, role)).transpose()?,
-            clusters: baseline.map_or(table, |(other, _)| other).cluster_numbers(),
+            clusters: baseline
+                .map_or(table, |(baseline_table, _)| baseline_table)
+                .cluster_numbers(),
         };
-        let Some(by) = &question.check.by else {
-            let all: Vec<usize> = (0..table.len()).collect();
-            return Ok(vec![question.evaluate_on_rows(&evidence, &all, None)]);
+
+        let Some(by) = &condition.check.by else {
+            let examples: Vec<usize> = (0..table.len()).collect();
+            return Ok(vec![condition.evaluate_on_rows(&evidence, &examples, None)]);
         };
         let slices = slices(&evidence, by)?.into_iter();
         Ok(slices
-            .map(|(value, of)| question.evaluate_on_rows(&evidence, &of, Some(&value)))
+            .map(|(value, examples)| condition.evaluate_on_rows(&evidence, &examples, Some(&value)))
             .collect())
     };
-    evaluate().unwrap_or_else(|reason| vec![question.cannot_test_record(None, reason)])
+    evaluate().unwrap_or_else(|reason| vec![condition.cannot_test_record(None, reason)])
 }
 
 /// Groups the examples that have the metric by their value of the column `by`.
 fn slices(evidence: &Evidence<'_>, by: &str) -> Result<Vec<(String, Vec<usize>)>, String> {
     let table = evidence.candidate.table;
     let column = table.slice_column(by).map_err(|reason| format!("`by: {by}`: {reason}"))?;
+
     // An error row may lack the column, and still belongs to its slice.
     let is_blank = |example: usize| table.errors[example] && column.get(example).is_empty();
-    let other = evidence.baseline.as_ref().filter(|_| (0..table.len()).any(is_blank));
-    let other = other.and_then(|other| other.table.slice_column(by).ok());
+    let baseline_column = match &evidence.baseline {
+        Some(baseline) if (0..table.len()).any(is_blank) => baseline.table.slice_column(by).ok(),
+        _ => None,
+    };
+
     let mut slices: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for example in 0..table.len() {
         let mut sides = std::iter::once(&evidence.candidate).chain(&evidence.baseline);
-        if sides.any(|side| side.is_asked(example)) {
-            let column = other.as_ref().filter(|_| is_blank(example)).unwrap_or(&column);
+        if sides.any(|side| side.covers(example)) {
+            let column = match &baseline_column {
+                Some(baseline_column) if is_blank(example) => baseline_column,
+                _ => &column,
+            };
             slices.entry(column.get(example)).or_default().push(example);
         }
     }
+
     match slices.len() {
         0 => Err("no usable examples remain".to_owned()),
         1..=SLICES_MAX => {
-            Ok(slices.into_iter().map(|(value, of)| (value.to_owned(), of)).collect())
+            Ok(slices.into_iter().map(|(value, examples)| (value.to_owned(), examples)).collect())
         }
         count => Err(format!("`{by}` has {count} values; the limit is {SLICES_MAX} slices")),
     }

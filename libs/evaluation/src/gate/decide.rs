@@ -3,7 +3,7 @@
 use runyard_types::Digest;
 
 use super::comparability::join;
-use super::conditions::judge;
+use super::conditions::evaluate_check;
 use super::input::{Against, GateInput, Side};
 use super::record::{CheckRecord, DecisionRecord, RECORD_FORMAT, SET_STAT, SideRecord};
 use super::selection::{Scores, Source};
@@ -19,19 +19,21 @@ use crate::stats::{benjamini_hochberg, holm};
 /// Fails if the gate's spec is invalid, regardless of the results.
 pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
     input.spec.validate()?;
+
     let mut checks: Vec<CheckRecord> =
         input.spec.checks.iter().map(|check| check_record(input, check)).collect();
     for family in [OnFail::Reject, OnFail::Warn] {
-        adjust(input, &mut checks, family);
+        correct_for_multiplicity(input, &mut checks, family);
     }
     for check in &mut checks {
         check.verdict = (!check.conditions.is_empty())
             .then(|| Verdict::all(check.conditions.iter().map(|condition| condition.verdict)));
     }
+
     let (verdict, mut reasons) = overall_verdict(&checks);
     reasons.extend(different_evaluation_note(input));
-    let (champion, champion_broken) = against(input.champion);
-    let (anchor, anchor_broken) = against(input.anchor);
+    let (champion, champion_broken) = record_or_failure(input.champion);
+    let (anchor, anchor_broken) = record_or_failure(input.anchor);
     Ok(DecisionRecord {
         format: RECORD_FORMAT,
         verdict,
@@ -91,30 +93,39 @@ impl DecisionRecord {
         if self.format != RECORD_FORMAT {
             return Err(RecomputeError::Format { found: self.format });
         }
-        same("candidate", Some(&self.candidate), Some(candidate))?;
-        same("champion", self.champion.as_ref(), results_of(champion))?;
-        same("anchor", self.anchor.as_ref(), results_of(anchor))?;
-        let (seed, set_uses) = (self.seed, self.set_uses);
-        let input = GateInput { spec: &self.spec, candidate, champion, anchor, seed, set_uses };
+        ensure_same_side("candidate", Some(&self.candidate), Some(candidate))?;
+        ensure_same_side("champion", self.champion.as_ref(), results_of(champion))?;
+        ensure_same_side("anchor", self.anchor.as_ref(), results_of(anchor))?;
+
+        let input = GateInput {
+            spec: &self.spec,
+            candidate,
+            champion,
+            anchor,
+            seed: self.seed,
+            set_uses: self.set_uses,
+        };
         Ok(DecisionRecord { sources: self.sources.clone(), ..decide(&input)? })
     }
 }
 
-fn same(
-    which: &'static str,
+fn ensure_same_side(
+    role: &'static str,
     stored: Option<&SideRecord>,
-    given: Option<&Side>,
+    supplied: Option<&Side>,
 ) -> Result<(), RecomputeError> {
-    let other = |what| Err(RecomputeError::Other { which, what });
-    match (stored, given.map(side_record)) {
+    let mismatch = |property| Err(RecomputeError::Other { which: role, what: property });
+    match (stored, supplied.map(side_record)) {
         (None, None) => Ok(()),
-        (Some(stored), Some(given)) if *stored == given => Ok(()),
-        (Some(stored), Some(given)) if stored.model != given.model => other("the model's digest"),
-        (Some(stored), Some(given)) if stored.evaluation_key != given.evaluation_key => {
-            other("the evaluation's key")
+        (Some(stored), Some(supplied)) if *stored == supplied => Ok(()),
+        (Some(stored), Some(supplied)) if stored.model != supplied.model => {
+            mismatch("the model's digest")
         }
-        (Some(_), Some(_)) => other("the results' digest"),
-        (None, Some(_)) | (Some(_), None) => other("its presence"),
+        (Some(stored), Some(supplied)) if stored.evaluation_key != supplied.evaluation_key => {
+            mismatch("the evaluation's key")
+        }
+        (Some(_), Some(_)) => mismatch("the results' digest"),
+        (None, Some(_)) | (Some(_), None) => mismatch("its presence"),
     }
 }
 
@@ -124,6 +135,7 @@ fn check_record(input: &GateInput<'_>, check: &CheckSpec) -> CheckRecord {
             .is_ok_and(|scores| matches!(scores.source, Source::Set(..))),
         Ok(Results::Flat(_)) | Err(_) => false,
     };
+
     CheckRecord {
         name: check.name.clone(),
         metric: check.metric.clone(),
@@ -131,33 +143,39 @@ fn check_record(input: &GateInput<'_>, check: &CheckSpec) -> CheckRecord {
         goal: check.goal,
         on_fail: check.on_fail,
         verdict: None,
-        conditions: judge(input, check),
+        conditions: evaluate_check(input, check),
     }
 }
 
 /// Applies the multiple-comparison correction to the checks in `family`: the more conditions there
 /// are, the more evidence it takes to fail one of them. A gate that promotes inconclusive models
 /// gets no correction, which would turn a failure into a promotion.
-fn adjust(input: &GateInput<'_>, checks: &mut [CheckRecord], family: OnFail) {
+fn correct_for_multiplicity(input: &GateInput<'_>, checks: &mut [CheckRecord], family: OnFail) {
     if family == OnFail::Reject && input.spec.inconclusive == Inconclusive::Allow {
         return;
     }
+
     let alphas: Vec<f64> =
         input.spec.checks.iter().map(|check| check.alpha.unwrap_or(input.spec.alpha)).collect();
     let mut conditions: Vec<_> = checks
         .iter_mut()
         .zip(alphas)
         .filter(|(check, _)| check.on_fail == family)
-        .flat_map(|(check, alpha)| check.conditions.iter_mut().map(move |c| (c, alpha)))
+        .flat_map(|(check, alpha)| {
+            check.conditions.iter_mut().map(move |condition| (condition, alpha))
+        })
         .filter(|(condition, _)| condition.p_fail.is_some())
         .collect();
-    let p: Vec<f64> = conditions.iter().filter_map(|(condition, _)| condition.p_fail).collect();
+
+    let p_values: Vec<f64> =
+        conditions.iter().filter_map(|(condition, _)| condition.p_fail).collect();
     let (adjusted, name) = match input.spec.correct {
-        Correction::Holm => (holm(&p), "Holm's"),
-        Correction::Bh => (benjamini_hochberg(&p), "Benjamini-Hochberg"),
+        Correction::Holm => (holm(&p_values), "Holm's"),
+        Correction::Bh => (benjamini_hochberg(&p_values), "Benjamini-Hochberg"),
         Correction::None => return,
     };
-    let count = p.len();
+
+    let count = p_values.len();
     for ((condition, alpha), p) in conditions.iter_mut().zip(adjusted) {
         condition.p_fail_adjusted = Some(p);
         if count > 1 && condition.verdict == Verdict::Fail && p > *alpha {
@@ -170,33 +188,35 @@ fn adjust(input: &GateInput<'_>, checks: &mut [CheckRecord], family: OnFail) {
 }
 
 fn overall_verdict(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
-    let deciding = || checks.iter().filter(|check| check.on_fail == OnFail::Reject);
-    let judged: Vec<Verdict> = deciding().filter_map(|check| check.verdict).collect();
-    if judged.is_empty() {
-        let reason = if deciding().next().is_none() {
+    let deciding_checks = || checks.iter().filter(|check| check.on_fail == OnFail::Reject);
+    let verdicts: Vec<Verdict> = deciding_checks().filter_map(|check| check.verdict).collect();
+    if verdicts.is_empty() {
+        let reason = if deciding_checks().next().is_none() {
             "no check can decide the verdict: all checks are warn-only"
         } else {
             "there is no champion, and no check has an absolute bound (min or max)"
         };
         return (Verdict::CannotTest, vec![reason.to_owned()]);
     }
-    let verdict = Verdict::all(judged);
+
+    let verdict = Verdict::all(verdicts);
     let mut reasons = Vec::new();
-    for wanted in [Verdict::Fail, Verdict::CannotTest, Verdict::Inconclusive] {
-        for check in deciding() {
-            reasons.extend(words(check, wanted, ""));
+    for severity in [Verdict::Fail, Verdict::CannotTest, Verdict::Inconclusive] {
+        for check in deciding_checks() {
+            reasons.extend(reasons_with_verdict(check, severity, ""));
         }
     }
     if verdict == Verdict::Pass {
-        let count = deciding().map(|check| check.conditions.len()).sum::<usize>();
+        let count = deciding_checks().map(|check| check.conditions.len()).sum::<usize>();
         reasons.push(match count {
             1 => "the condition holds".to_owned(),
             _ => format!("all {count} conditions hold"),
         });
     }
+
     for check in checks.iter().filter(|check| check.on_fail == OnFail::Warn) {
-        for wanted in [Verdict::Fail, Verdict::CannotTest, Verdict::Inconclusive] {
-            reasons.extend(words(check, wanted, "warning: "));
+        for severity in [Verdict::Fail, Verdict::CannotTest, Verdict::Inconclusive] {
+            reasons.extend(reasons_with_verdict(check, severity, "warning: "));
         }
     }
     (verdict, reasons)
@@ -205,33 +225,40 @@ fn overall_verdict(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
 /// Returns a note if the champion's results come from a different evaluation than the candidate's
 /// and the gate allows that.
 fn different_evaluation_note(input: &GateInput<'_>) -> Option<String> {
-    let champion = results_of(input.champion).filter(|_| input.spec.stored)?;
+    if !input.spec.stored {
+        return None;
+    }
+    let champion = results_of(input.champion)?;
     // Results that cannot be joined were not compared, so they need no note.
     join(input.candidate, champion, true).ok()?;
-    let (ours, theirs) = (side_record(input.candidate), side_record(champion));
-    let what = if ours.evaluation_key != theirs.evaluation_key {
+
+    let (candidate_record, champion_record) = (side_record(input.candidate), side_record(champion));
+    let difference = if candidate_record.evaluation_key != champion_record.evaluation_key {
         "the evaluation's code, data or parameters differed"
-    } else if ours.set_digest != theirs.set_digest {
+    } else if candidate_record.set_digest != champion_record.set_digest {
         "the examples' targets differed"
     } else {
         return None;
     };
     Some(format!(
-        "compared with stored results from an earlier evaluation of {}: {what}",
+        "compared with stored results from an earlier evaluation of {}: {difference}",
         champion.label
     ))
 }
 
-fn words(check: &CheckRecord, wanted: Verdict, prefix: &str) -> Vec<String> {
-    let of = check.conditions.iter().filter(|condition| condition.verdict == wanted);
-    of.map(|condition| {
-        let slice = condition.slice.as_ref().map_or_else(String::new, |s| format!(" [{s}]"));
-        format!("{prefix}{}{slice}: {}", check.name, condition.reason)
-    })
-    .collect()
+fn reasons_with_verdict(check: &CheckRecord, verdict: Verdict, prefix: &str) -> Vec<String> {
+    let conditions = check.conditions.iter().filter(|condition| condition.verdict == verdict);
+    conditions
+        .map(|condition| {
+            let slice =
+                condition.slice.as_ref().map_or_else(String::new, |slice| format!(" [{slice}]"));
+            format!("{prefix}{}{slice}: {}", check.name, condition.reason)
+        })
+        .collect()
 }
 
-fn against(against: &Against) -> (Option<SideRecord>, Option<String>) {
+/// Returns a baseline's record, or the reason it could not be evaluated.
+fn record_or_failure(against: &Against) -> (Option<SideRecord>, Option<String>) {
     match against {
         Against::Nothing => (None, None),
         Against::Model(side) => (Some(side_record(side)), None),
@@ -257,6 +284,7 @@ fn side_record(side: &Side) -> SideRecord {
         Ok(Results::Flat(flat)) => (flat.digest().to_string(), None, None, 0),
         Err(reason) => (Digest::of(reason.as_bytes()).to_string(), None, None, 0),
     };
+
     SideRecord {
         label: side.label.clone(),
         model: side.model.clone(),

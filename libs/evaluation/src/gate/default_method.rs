@@ -22,49 +22,52 @@ pub(crate) fn default_estimator(stat: Stat, sample: &ConditionSample) -> Estimat
     let design = sample.design();
     match (&sample.data, stat) {
         (SampleData::Values(values), _) if are_identical(values, stat) => Estimator::Exact(0.0),
-        (SampleData::Set { metric, candidate, other }, _) => {
-            of_set(metric, candidate, other.as_ref(), design)
+        (SampleData::Set { metric, candidate, baseline }, _) => {
+            set_metric_estimator(metric, candidate, baseline.as_ref(), design)
         }
         (SampleData::Values(values), Stat::Quantile(q)) => {
-            of_quantile(values, q, sample.is_plain(), &design)
+            quantile_estimator(values, q, sample.is_iid(), &design)
         }
         (SampleData::Values(values), Stat::Mean) if values.binary => {
-            of_share(values, sample.is_plain(), design)
+            share_estimator(values, sample.is_iid(), design)
         }
-        (SampleData::Values(values), Stat::Mean) => of_mean(values, &design),
+        (SampleData::Values(values), Stat::Mean) => mean_estimator(values, &design),
     }
 }
 
 /// Returns whether two models agree too well for chance, as a model and its export do. Means of few
 /// distinct values often agree by chance, and are treated as shares are.
 fn are_identical(values: &Values, stat: Stat) -> bool {
-    let ours = &values.candidate;
-    let is_constant = || ours.iter().all(|value| *value == ours[0]);
-    values.other.as_ref() == Some(ours)
+    let candidate = &values.candidate;
+    let is_constant = || candidate.iter().all(|value| *value == candidate[0]);
+    values.baseline.as_ref() == Some(candidate)
         && !values.binary
-        && ours.len() >= CONTINUOUS_VALUES_MIN
-        && (stat != Stat::Mean || is_constant() || is_continuous(ours))
+        && candidate.len() >= CONTINUOUS_VALUES_MIN
+        && (stat != Stat::Mean || is_constant() || is_continuous(candidate))
 }
 
-fn of_share(values: &Values, is_plain: bool, design: Design) -> Estimator {
+fn share_estimator(values: &Values, is_iid: bool, design: Design) -> Estimator {
     let step = 1.0 / design.examples;
-    let (estimate, influence) = design.mean(&values.judged());
+    let (estimate, influence) = design.mean(&values.tested_values());
     let spread = design.spread(&influence);
-    let (Some(counts), Some(other)) = (values.counts(), &values.other) else {
+
+    let (Some(counts), Some(baseline)) = (values.counts(), &values.baseline) else {
         let (successes, n) = (values.successes(), values.candidate.len() as u64);
-        return match (is_plain, successes.min(n - successes) >= COUNT_MIN) {
+        return match (is_iid, successes.min(n - successes) >= COUNT_MIN) {
             (true, true) => Estimator::Wilson { successes, n },
             (true, false) => Estimator::ClopperPearson { successes, n },
             (false, _) => {
                 let share = EffectiveShare::of(estimate, &spread, step, design);
-                Estimator::Share { share, least: 0.0, name: "korn-graubard/1" }
+                Estimator::Share { share, range_min: 0.0, name: "korn-graubard/1" }
             }
         };
     };
-    if is_plain && counts.only_candidate.min(counts.only_champion) >= COUNT_MIN {
+
+    if is_iid && counts.only_candidate.min(counts.only_champion) >= COUNT_MIN {
         return Estimator::Newcombe(counts);
     }
-    let step = clustered_step(step, &influence, &design.mean(other).1, &design);
+
+    let step = clustered_step(step, &influence, &design.mean(baseline).1, &design);
     let score = ScoreInterval::new(estimate, &spread, &design).allow_step(step);
     Estimator::Score(score.within(-1.0, 1.0), "paired-score/1")
 }
@@ -73,22 +76,25 @@ fn of_share(values: &Values, is_plain: bool, design: Design) -> Estimator {
 /// Where few changes were seen, they are taken to be as clustered as the `baseline`'s own scores.
 fn clustered_step(step: f64, influence: &[f64], baseline: &[f64], design: &Design) -> f64 {
     let size = design.cluster_size();
-    let of_baseline = design.spread(baseline).design_effect(step, size);
-    step * design.spread(influence).design_effect(step, of_baseline).min(size)
+    let baseline_effect = design.spread(baseline).design_effect(step, size);
+    step * design.spread(influence).design_effect(step, baseline_effect).min(size)
 }
 
-fn of_mean(values: &Values, design: &Design) -> Estimator {
-    let judged = values.judged();
-    let (estimate, influence) = design.mean(&judged);
+fn mean_estimator(values: &Values, design: &Design) -> Estimator {
+    let tested_values = values.tested_values();
+    let (estimate, influence) = design.mean(&tested_values);
     let spread = design.spread(&influence);
     let mut score = ScoreInterval::new(estimate, &spread, design).allow_skew(&spread, design.units);
-    let jump = if is_mostly_tied(&judged) { largest_jump(values, &judged) } else { 0.0 };
+
+    let jump =
+        if is_mostly_tied(&tested_values) { largest_jump(values, &tested_values) } else { 0.0 };
     if jump > 0.0 {
-        let baseline = design.mean(values.other.as_ref().unwrap_or(&values.candidate)).1;
-        let step = clustered_step(jump / design.examples, &influence, &baseline, design);
+        let baseline_influence =
+            design.mean(values.baseline.as_ref().unwrap_or(&values.candidate)).1;
+        let step = clustered_step(jump / design.examples, &influence, &baseline_influence, design);
         score = score.allow_step(step);
     }
-    finish(score, "skew-t/1", true)
+    score_estimator(score, "skew-t/1", true)
 }
 
 /// Returns whether more than half of the values are equal. The variance then rests on the few
@@ -100,20 +106,21 @@ fn is_mostly_tied(values: &[f64]) -> bool {
 }
 
 /// Returns how far an unseen example may lie from the tied ones.
-fn largest_jump(values: &Values, judged: &[f64]) -> f64 {
+fn largest_jump(values: &Values, tested_values: &[f64]) -> f64 {
     let range = |values: &mut dyn Iterator<Item = &f64>| {
         let extremes = (f64::INFINITY, f64::NEG_INFINITY);
         values.fold(extremes, |(low, high), value| (low.min(*value), high.max(*value)))
     };
-    let (least, most) = range(&mut judged.iter());
-    if values.other.is_some() && is_continuous(&values.candidate) {
-        return most - least;
+    let (tested_min, tested_max) = range(&mut tested_values.iter());
+    if values.baseline.is_some() && is_continuous(&values.candidate) {
+        return tested_max - tested_min;
     }
-    let (low, high) = range(&mut values.candidate.iter().chain(values.other.iter().flatten()));
+
+    let (low, high) = range(&mut values.candidate.iter().chain(values.baseline.iter().flatten()));
     // Scores between 0 and 1 can span that range, whatever this sample has.
-    let is_unit = low >= 0.0 && high <= 1.0;
-    let span = if is_unit || low == high { low.abs().max(high.abs()) } else { high - low };
-    span.max(most - least)
+    let is_in_unit_range = low >= 0.0 && high <= 1.0;
+    let span = if is_in_unit_range || low == high { low.abs().max(high.abs()) } else { high - low };
+    span.max(tested_max - tested_min)
 }
 
 fn is_continuous(values: &[f64]) -> bool {
@@ -124,75 +131,80 @@ fn is_continuous(values: &[f64]) -> bool {
     })
 }
 
-/// An interval of no width is believed only if `is_believable`.
-fn finish(score: ScoreInterval, name: &'static str, is_believable: bool) -> Estimator {
-    match (score.is_point(), is_believable) {
+/// Wraps a score interval. One of zero width is exact if `trusts_zero_width`, and otherwise
+/// unbounded.
+fn score_estimator(score: ScoreInterval, name: &'static str, trusts_zero_width: bool) -> Estimator {
+    match (score.is_point(), trusts_zero_width) {
         (false, _) => Estimator::Score(score, name),
         (true, true) => Estimator::Exact(score.estimate),
         (true, false) => Estimator::Unbounded(score.estimate),
     }
 }
 
-fn of_quantile(values: &Values, q: f64, is_plain: bool, design: &Design) -> Estimator {
-    match &values.other {
-        Some(other) => Estimator::QuantileDifference(QuantileDifference::of(
+fn quantile_estimator(values: &Values, q: f64, is_iid: bool, design: &Design) -> Estimator {
+    match &values.baseline {
+        Some(baseline) => Estimator::QuantileDifference(QuantileDifference::of(
             &values.candidate,
-            other,
+            baseline,
             q,
             design,
         )),
         None => {
-            let name = if is_plain { "order-statistics/1" } else { "woodruff/1" };
+            let name = if is_iid { "order-statistics/1" } else { "woodruff/1" };
             Estimator::Quantile(Quantile::of(&values.candidate, q, design).0, name)
         }
     }
 }
 
-fn of_set(
+fn set_metric_estimator(
     metric: &SetMetric,
-    ours: &SetScore,
-    theirs: Option<&SetScore>,
+    candidate: &SetScore,
+    baseline: Option<&SetScore>,
     design: Design,
 ) -> Estimator {
     let is_auc = matches!(metric, SetMetric::RocAuc(_));
     let is_ranking = is_auc || matches!(metric, SetMetric::AveragePrecision(_));
-    let is_error = matches!(metric, SetMetric::Ece | SetMetric::Rmse | SetMetric::R2);
+    let is_error_metric = matches!(metric, SetMetric::Ece | SetMetric::Rmse | SetMetric::R2);
     let name = if is_auc { "delong/1" } else { "delta-method/1" };
-    let least = if *metric == SetMetric::Mcc { -1.0 } else { 0.0 };
-    if theirs.is_none() && !is_error {
-        let width = 1.0 - least;
-        let influence: Vec<f64> = ours.influence.iter().map(|u| u / width).collect();
-        let (share, spread) = ((ours.value - least) / width, design.spread(&influence));
-        let share = EffectiveShare::of(share, &spread, ours.step / width, design);
-        return Estimator::Share { share, least, name };
+    let range_min = if *metric == SetMetric::Mcc { -1.0 } else { 0.0 };
+
+    if baseline.is_none() && !is_error_metric {
+        let width = 1.0 - range_min;
+        let influence: Vec<f64> = candidate.influence.iter().map(|value| value / width).collect();
+        let share = (candidate.value - range_min) / width;
+        let spread = design.spread(&influence);
+        let share = EffectiveShare::of(share, &spread, candidate.step / width, design);
+        return Estimator::Share { share, range_min, name };
     }
 
-    let baseline = theirs.unwrap_or(ours);
-    let (estimate, influence) = match theirs {
-        None => (ours.value, ours.influence.clone()),
-        Some(theirs) => {
-            let pairs = ours.influence.iter().zip(&theirs.influence);
-            (ours.value - theirs.value, pairs.map(|(a, b)| a - b).collect())
+    let reference = baseline.unwrap_or(candidate);
+    let (estimate, influence) = match baseline {
+        None => (candidate.value, candidate.influence.clone()),
+        Some(baseline) => {
+            let pairs = candidate.influence.iter().zip(&baseline.influence);
+            (candidate.value - baseline.value, pairs.map(|(a, b)| a - b).collect())
         }
     };
     let spread = design.spread(&influence);
     let mut score = ScoreInterval::new(estimate, &spread, &design);
-    let mut step = ours.step.max(baseline.step);
+
+    let mut step = candidate.step.max(reference.step);
     if is_ranking {
         // Ranks change gradually, unless the models are so good that single examples decide.
         score = score.allow_skew(&spread, design.units.min(1.0 / step));
-        step /= 1.0 + (1.0 - ours.value.max(baseline.value)) / step;
-    } else if is_error {
+        step /= 1.0 + (1.0 - candidate.value.max(reference.value)) / step;
+    } else if is_error_metric {
         score = score.allow_skew(&spread, design.units);
     }
     if step > 0.0 {
-        score = score.allow_step(clustered_step(step, &influence, &baseline.influence, &design));
+        score = score.allow_step(clustered_step(step, &influence, &reference.influence, &design));
     }
-    score = match (theirs, metric) {
-        (Some(theirs), _) if theirs == ours => score,
-        (Some(theirs), _) => score.allow_bias(ours.bias, theirs.bias),
+
+    score = match (baseline, metric) {
+        (Some(baseline), _) if baseline == candidate => score,
+        (Some(baseline), _) => score.allow_bias(candidate.bias, baseline.bias),
         (None, SetMetric::R2) => score.within(f64::NEG_INFINITY, 1.0),
-        (None, _) => score.allow_bias(ours.bias, 0.0).within(0.0, f64::INFINITY),
+        (None, _) => score.allow_bias(candidate.bias, 0.0).within(0.0, f64::INFINITY),
     };
-    finish(score, name, design.examples >= CONTINUOUS_VALUES_MIN as f64)
+    score_estimator(score, name, design.examples >= CONTINUOUS_VALUES_MIN as f64)
 }

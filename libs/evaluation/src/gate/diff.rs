@@ -86,20 +86,28 @@ impl<'a> Diff<'a> {
         if candidate.ids() != baseline.ids() {
             return Err(DiffError("the two results cover different examples".to_owned()));
         }
-        let pair = |score: &'a str, goal, is_stand_in| {
-            let (ours, theirs) = (candidate.find_metric(score)?, baseline.find_metric(score)?);
-            let has_negatives = ours.values.iter().chain(&theirs.values).any(|value| *value < 0.0);
+
+        let diff_on = |score: &'a str, goal, is_stand_in| {
+            let (candidate_metric, baseline_metric) =
+                (candidate.find_metric(score)?, baseline.find_metric(score)?);
+            let has_negatives = candidate_metric
+                .values
+                .iter()
+                .chain(&baseline_metric.values)
+                .any(|value| *value < 0.0);
             let is_zero_worst = goal == Goal::Max && !has_negatives;
-            let candidate = Scores { table: candidate, metric: ours, is_zero_worst };
-            let baseline = Scores { table: baseline, metric: theirs, is_zero_worst };
+            let candidate = Scores { table: candidate, metric: candidate_metric, is_zero_worst };
+            let baseline = Scores { table: baseline, metric: baseline_metric, is_zero_worst };
             Ok::<_, String>(Self { candidate, baseline, score, is_stand_in, goal })
         };
-        let problem = match pair(&check.metric, check.goal, false) {
+
+        let problem = match diff_on(&check.metric, check.goal, false) {
             Ok(diff) => return Ok(diff),
             Err(problem) => problem,
         };
+
         let stand_ins = stand_ins(&SetMetric::parse(&check.metric).ok_or(DiffError(problem))?);
-        stand_ins.iter().find_map(|(score, goal)| pair(score, *goal, true).ok()).ok_or_else(|| {
+        stand_ins.iter().find_map(|(score, goal)| diff_on(score, *goal, true).ok()).ok_or_else(|| {
             let names: Vec<String> = stand_ins.iter().map(|(name, _)| format!("`{name}`")).collect();
             DiffError(format!(
                 "`{}` has no value for a single example, and the results have no {} to stand in for it",
@@ -127,21 +135,23 @@ impl<'a> Diff<'a> {
     /// Returns whether a mean of the score is a proportion.
     pub fn is_share(&self) -> bool {
         let metrics = [self.candidate.metric, self.baseline.metric];
-        let is_within = |metric: &&Metric| !metric.values.iter().any(|v| *v < 0.0 || *v > 1.0);
-        let is_known = KnownMetric::of(self.score).is_some_and(|known| known.is_share);
-        metrics.iter().all(|metric| metric.binary) || (is_known && metrics.iter().all(is_within))
+        let is_in_unit_range =
+            |metric: &&Metric| !metric.values.iter().any(|value| *value < 0.0 || *value > 1.0);
+        let is_known_share = KnownMetric::of(self.score).is_some_and(|metric| metric.is_share);
+        metrics.iter().all(|metric| metric.binary)
+            || (is_known_share && metrics.iter().all(is_in_unit_range))
     }
 
     /// Counts the examples that got worse and better.
     pub fn counts(&self) -> ChangeCounts {
         let mut counts = ChangeCounts::default();
         for example in 0..self.candidate.table.len() {
-            let is_asked = |scores: Scores<'_>| scores.metric.is_asked(example);
+            let covers = |scores: Scores<'_>| scores.metric.is_asked(example);
             match self.change(example).map(|change| self.loss(&change)) {
                 Some(loss) if loss > 0.0 => counts.worse += 1,
                 Some(loss) if loss < 0.0 => counts.better += 1,
                 Some(_) => counts.same += 1,
-                None if is_asked(self.candidate) || is_asked(self.baseline) => counts.left_out += 1,
+                None if covers(self.candidate) || covers(self.baseline) => counts.left_out += 1,
                 None => {}
             }
         }
@@ -150,18 +160,19 @@ impl<'a> Diff<'a> {
 
     /// Returns up to `limit` examples that got worse: the largest change first, ties by ID.
     pub fn worse(&self, limit: usize) -> Vec<ExampleChange> {
-        self.largest(1.0, limit)
+        self.largest_changes(1.0, limit)
     }
 
     /// Returns up to `limit` examples that got better: the largest change first, ties by ID.
     pub fn better(&self, limit: usize) -> Vec<ExampleChange> {
-        self.largest(-1.0, limit)
+        self.largest_changes(-1.0, limit)
     }
 
-    fn largest(&self, sign: f64, limit: usize) -> Vec<ExampleChange> {
+    fn largest_changes(&self, sign: f64, limit: usize) -> Vec<ExampleChange> {
         let size = |example| Some((sign * self.loss(&self.change(example)?), example));
         let sizes = (0..self.candidate.table.len()).filter_map(size);
         let mut sizes: Vec<(f64, usize)> = sizes.filter(|(size, _)| *size > 0.0).collect();
+
         let order = |a: &(f64, usize), b: &(f64, usize)| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1));
         if limit < sizes.len() {
             sizes.select_nth_unstable_by(limit, order);

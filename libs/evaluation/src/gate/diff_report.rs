@@ -15,9 +15,9 @@ impl DecisionRecord {
         let spec = |name: &str| self.spec.checks.iter().find(|check| check.name == name);
         match name {
             Some(name) => spec(name).map(|check| vec![check]),
-            None => {
-                Some(self.checks_by_importance().iter().filter_map(|c| spec(&c.name)).collect())
-            }
+            None => Some(
+                self.checks_by_importance().iter().filter_map(|check| spec(&check.name)).collect(),
+            ),
         }
     }
 }
@@ -64,24 +64,27 @@ pub struct DiffReport<'a> {
 impl DiffReport<'_> {
     /// Returns the document that `runyard gate diff` and the HTTP API show.
     pub fn to_json(&self) -> Value {
-        let (diff, mut items) = (&self.diff, Vec::new());
+        let diff = &self.diff;
         let side = |table: &Table, example: usize, score: Option<f64>| {
             let mut cells = table.cells(example);
             cells.retain(|column, _| self.columns.contains(column));
             json!({ "score": score, "columns": cells })
         };
-        for (change, list) in
+
+        let mut items = Vec::new();
+        for (change, entries) in
             [("worse", diff.worse(self.limit)), ("better", diff.better(self.limit))]
         {
-            items.extend(list.iter().map(|one| {
+            items.extend(entries.iter().map(|entry| {
                 json!({
-                    "id": diff.candidate.table.ids()[one.example],
+                    "id": diff.candidate.table.ids()[entry.example],
                     "change": change,
-                    "baseline": side(diff.baseline.table, one.example, one.baseline),
-                    "candidate": side(diff.candidate.table, one.example, one.candidate),
+                    "baseline": side(diff.baseline.table, entry.example, entry.baseline),
+                    "candidate": side(diff.candidate.table, entry.example, entry.candidate),
                 })
             }));
         }
+
         json!({
             "api_version": "runyard.v1",
             "task": self.task,

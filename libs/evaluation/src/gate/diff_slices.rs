@@ -11,7 +11,7 @@ use crate::results::{Categories, Table};
 const VALUES_MAX: usize = 200;
 /// The number of examples that are read to find the columns, and to rule out those with many values
 /// before they are indexed.
-const SAMPLE: usize = 1000;
+const SAMPLE_SIZE: usize = 1000;
 /// Smaller slices are listed last, because their means vary most by chance.
 const EXAMPLES_MIN: u64 = 10;
 
@@ -32,7 +32,7 @@ pub struct SliceChange {
 
 /// The weighted sums of one slice.
 #[derive(Debug, Clone, Copy, Default)]
-struct Sums {
+struct SliceSums {
     examples: u64,
     weight: f64,
     baseline: f64,
@@ -57,9 +57,13 @@ impl Diff<'_> {
         columns: &BTreeMap<String, usize>,
         limit: usize,
     ) -> Vec<SliceChange> {
-        let few = columns.iter().filter(|(_, values)| **values <= VALUES_MAX);
-        let mut slices: Vec<_> =
-            few.filter_map(|(column, _)| self.losses(column)).flatten().collect();
+        let sliceable_columns =
+            columns.iter().filter(|(_, value_count)| **value_count <= VALUES_MAX);
+        let mut slices: Vec<_> = sliceable_columns
+            .filter_map(|(column, _)| self.worse_slices(column))
+            .flatten()
+            .collect();
+
         let is_small = |slice: &SliceChange| slice.examples < EXAMPLES_MIN;
         let loss = |slice: &SliceChange| self.loss_between(slice.baseline, slice.candidate);
         slices.sort_by(|a, b| {
@@ -71,34 +75,45 @@ impl Diff<'_> {
     }
 
     /// Returns a column's slices that got worse; `None` if it does not divide the examples.
-    fn losses(&self, column: &str) -> Option<Vec<SliceChange>> {
+    fn worse_slices(&self, column: &str) -> Option<Vec<SliceChange>> {
         let (candidate, baseline) = (self.candidate.table, self.baseline.table);
-        let index = |table: &Table| table.slice_column(column).ok();
-        let values = 2..=VALUES_MAX.min(candidate.len() / 2);
-        let ours: Categories = index(candidate).filter(|c| values.contains(&c.values.len()))?;
-        let theirs = index(baseline);
-        let theirs = theirs.as_ref().unwrap_or(&ours);
-        let mut sums: BTreeMap<&str, Sums> = BTreeMap::new();
+        let categories_of = |table: &Table| table.slice_column(column).ok();
+        let allowed_counts = 2..=VALUES_MAX.min(candidate.len() / 2);
+        let candidate_column: Categories = categories_of(candidate)
+            .filter(|categories| allowed_counts.contains(&categories.values.len()))?;
+        let baseline_column = categories_of(baseline);
+        let baseline_column = baseline_column.as_ref().unwrap_or(&candidate_column);
+
+        let mut sums: BTreeMap<&str, SliceSums> = BTreeMap::new();
         for change in (0..candidate.len()).filter_map(|example| self.change(example)) {
             let example = change.example;
             // An error row may lack the example's other columns.
             let value = match (candidate.errors[example], baseline.errors[example]) {
-                (true, false) => theirs.get(example),
+                (true, false) => baseline_column.get(example),
                 // A column on which the models disagree is an output, such as the prediction.
-                (false, false) if ours.get(example) != theirs.get(example) => return None,
-                _ => ours.get(example),
+                (false, false) if candidate_column.get(example) != baseline_column.get(example) => {
+                    return None;
+                }
+                _ => candidate_column.get(example),
             };
-            let (Some(before), Some(after)) = (change.baseline, change.candidate) else { continue };
-            let (sums, weight) = (sums.entry(value).or_default(), self.weight(example));
+
+            let (Some(baseline_score), Some(candidate_score)) = (change.baseline, change.candidate)
+            else {
+                continue;
+            };
+            let weight = self.weight(example);
+            let sums = sums.entry(value).or_default();
             sums.examples += 1;
             sums.weight += weight;
-            sums.baseline += weight * before;
-            sums.candidate += weight * after;
+            sums.baseline += weight * baseline_score;
+            sums.candidate += weight * candidate_score;
         }
+
         // A column with a single value only repeats the overall result.
         if sums.len() < 2 {
             return None;
         }
+
         let slices = sums.into_iter().map(|(value, sums)| SliceChange {
             column: column.to_owned(),
             value: value.to_owned(),
@@ -117,7 +132,7 @@ impl Diff<'_> {
 /// Returns a table's columns, each with the number of its values among evenly spaced examples.
 pub(super) fn sample_columns(table: &Table) -> BTreeMap<String, usize> {
     let mut columns: BTreeMap<String, BTreeSet<[u8; 32]>> = BTreeMap::new();
-    for example in (0..table.len()).step_by(table.len().div_ceil(SAMPLE).max(1)) {
+    for example in (0..table.len()).step_by(table.len().div_ceil(SAMPLE_SIZE).max(1)) {
         for (column, value) in table.cells(example) {
             columns.entry(column).or_default().insert(*blake3::hash(value.as_bytes()).as_bytes());
         }
@@ -130,6 +145,6 @@ pub fn find_column<'a>(
     columns: impl IntoIterator<Item = &'a String>,
     name: &str,
 ) -> Option<&'a str> {
-    let alike = columns.into_iter().filter(|column| column.eq_ignore_ascii_case(name));
-    alike.min_by_key(|column| *column != name).map(String::as_str)
+    let matches = columns.into_iter().filter(|column| column.eq_ignore_ascii_case(name));
+    matches.min_by_key(|column| *column != name).map(String::as_str)
 }

@@ -11,74 +11,80 @@ use crate::stats::clopper_pearson;
 const LEVEL: f64 = 0.05;
 
 /// Applies the limit to all of the candidate's rows. `examples`, which may be a small slice, and
-/// each of their classes must not exceed it significantly. Weights and targets come from `facts`,
-/// the baseline's results if there are any, because error rows may lack them.
+/// each of their classes must not exceed it significantly. Weights and targets come from
+/// `reference`, the baseline's results if there are any, because error rows may lack them.
 pub(super) fn reject_excess_drops(
     table: &Table,
-    facts: &Table,
+    reference: &Table,
     examples: &[usize],
     metric: Option<&SetMetric>,
 ) -> Result<(), String> {
     if table.error_rows != ErrorRows::Drop {
         return Ok(());
     }
+
     let limit = table.error_rows_max + 1e-9;
     let (errors, rows) = (table.notes().error_rows, table.notes().rows);
-    let has_classes = metric.is_some_and(|m| !matches!(m, SetMetric::Rmse | SetMetric::R2));
+    let has_classes =
+        metric.is_some_and(|metric| !matches!(metric, SetMetric::Rmse | SetMetric::R2));
     let excess = (errors as f64 > limit * rows as f64)
         .then(|| format!("{errors} of {rows} rows"))
         .or_else(|| excess_in(table, examples, limit, LEVEL, "these"))
-        .or_else(|| excess_weight(table, facts.weights.as_ref()?, examples, limit))
-        .or_else(|| has_classes.then(|| excess_in_a_class(table, facts, examples, limit))?);
-    excess.map_or(Ok(()), |what| {
+        .or_else(|| excess_weight(table, reference.weights.as_ref()?, examples, limit))
+        .or_else(|| has_classes.then(|| excess_in_a_class(table, reference, examples, limit))?);
+
+    excess.map_or(Ok(()), |description| {
         Err(format!(
-            "the candidate has no answer for {what}, more than the {} % that `error-rows: drop` \
-             allows; fix the cause, or raise the limit with `error-rows: drop <= N%`",
+            "the candidate has no answer for {description}, more than the {} % that `error-rows: \
+             drop` allows; fix the cause, or raise the limit with `error-rows: drop <= N%`",
             (table.error_rows_max * 1e6).round() / 1e4
         ))
     })
 }
 
+/// Describes the dropped examples if their share significantly exceeds `limit`. `determiner` is the
+/// word before the number of examples in the message.
 fn excess_in(
     table: &Table,
     examples: &[usize],
     limit: f64,
     level: f64,
-    which: &str,
+    determiner: &str,
 ) -> Option<String> {
-    let dropped: Vec<_> = examples.iter().filter(|e| table.dropped[**e]).collect();
+    let dropped: Vec<_> = examples.iter().filter(|example| table.dropped[**example]).collect();
     let (count, n) = (dropped.len() as u64, examples.len() as u64);
     (count > 0 && clopper_pearson(count, n, level).low > limit).then(|| {
-        let ids = format_first_five_ids(dropped.iter().map(|e| &table.ids()[**e]));
-        format!("{count} of {which} {n} examples ({ids})")
+        let ids = format_first_five_ids(dropped.iter().map(|example| &table.ids()[**example]));
+        format!("{count} of {determiner} {n} examples ({ids})")
     })
 }
 
 /// Finds error rows that are much heavier than the others.
 fn excess_weight(table: &Table, weights: &[f64], examples: &[usize], limit: f64) -> Option<String> {
-    let dropped = || examples.iter().filter(|e| table.dropped[**e]);
-    let total: f64 = examples.iter().map(|e| weights[*e]).sum();
-    let share = dropped().map(|e| weights[*e]).sum::<f64>() / total;
-    let by_count = dropped().count() as f64 / examples.len() as f64;
-    (share > limit && share > 2.0 * by_count)
+    let dropped = || examples.iter().filter(|example| table.dropped[**example]);
+    let total: f64 = examples.iter().map(|example| weights[*example]).sum();
+    let share = dropped().map(|example| weights[*example]).sum::<f64>() / total;
+    let count_share = dropped().count() as f64 / examples.len() as f64;
+    (share > limit && share > 2.0 * count_share)
         .then(|| format!("examples with {:.1} % of the weight", share * 100.0))
 }
 
 fn excess_in_a_class(
     table: &Table,
-    facts: &Table,
+    reference: &Table,
     examples: &[usize],
     limit: f64,
 ) -> Option<String> {
     let mut classes: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for example in examples {
-        if let Some(class) = table.target(*example).or(facts.target(*example)) {
+        if let Some(class) = table.target(*example).or(reference.target(*example)) {
             classes.entry(class).or_default().push(*example);
         }
     }
+
     let level = LEVEL / classes.len() as f64;
-    classes.iter().find_map(|(class, of_class)| {
-        let excess = excess_in(table, of_class, limit, level, "the")?;
+    classes.iter().find_map(|(class, class_examples)| {
+        let excess = excess_in(table, class_examples, limit, level, "the")?;
         Some(format!("{excess} of the class {}", quote_cell(class)))
     })
 }

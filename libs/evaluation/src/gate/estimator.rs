@@ -22,20 +22,21 @@ pub(crate) enum Estimator {
     ClusteredT(ClusteredMean),
     /// A score interval, with the method's name for the record.
     Score(ScoreInterval, &'static str),
-    /// A score between `least` and 1, with the method's name for the record.
+    /// A score between `range_min` and 1, with the method's name for the record.
     Share {
         share: EffectiveShare,
-        least: f64,
+        range_min: f64,
         name: &'static str,
     },
     /// A quantile, with the method's name for the record.
     Quantile(Quantile, &'static str),
     QuantileDifference(QuantileDifference),
-    /// A bootstrap interval, which is too narrow for small or skewed samples, widened to `floor`.
+    /// A bootstrap interval, which is too narrow for small or skewed samples, widened to
+    /// `narrowest`.
     Bootstrap {
         bootstrap: Bootstrap,
         accelerated: bool,
-        floor: Box<Estimator>,
+        narrowest: Box<Estimator>,
     },
     /// An estimate without uncertainty: the two models agree on every example.
     Exact(f64),
@@ -54,10 +55,10 @@ impl Estimator {
             Self::T(summary) => summary.mean,
             Self::ClusteredT(mean) => mean.mean,
             Self::Score(score, _) => score.estimate,
-            Self::Share { share, least, .. } => least + share.share * (1.0 - least),
+            Self::Share { share, range_min, .. } => range_min + share.share * (1.0 - range_min),
             Self::Quantile(quantile, _) => quantile.estimate,
             Self::QuantileDifference(difference) => difference.estimate(),
-            Self::Bootstrap { floor, .. } => floor.estimate(),
+            Self::Bootstrap { narrowest, .. } => narrowest.estimate(),
             Self::Exact(estimate) | Self::Unbounded(estimate) => *estimate,
         }
     }
@@ -73,19 +74,26 @@ impl Estimator {
             Self::T(summary) => summary.t_interval(tail).unwrap_or(unbounded),
             Self::ClusteredT(mean) => mean.interval(tail),
             Self::Score(score, _) => score.interval(tail),
-            Self::Share { share, least, .. } => {
+            Self::Share { share, range_min, .. } => {
                 let Interval { low, high } = share.interval(tail);
-                Interval { low: least + low * (1.0 - least), high: least + high * (1.0 - least) }
+                Interval {
+                    low: range_min + low * (1.0 - range_min),
+                    high: range_min + high * (1.0 - range_min),
+                }
             }
             Self::Quantile(quantile, _) => quantile.interval(tail),
             Self::QuantileDifference(difference) => difference.interval(tail),
-            Self::Bootstrap { bootstrap, accelerated, floor } => {
-                let own = match accelerated {
-                    true => bootstrap.interval(tail).interval,
-                    false => bootstrap.percentile(tail),
+            Self::Bootstrap { bootstrap, accelerated, narrowest } => {
+                let resampled = if *accelerated {
+                    bootstrap.interval(tail).interval
+                } else {
+                    bootstrap.percentile(tail)
                 };
-                let floor = floor.interval(tail);
-                Interval { low: own.low.min(floor.low), high: own.high.max(floor.high) }
+                let narrowest = narrowest.interval(tail);
+                Interval {
+                    low: resampled.low.min(narrowest.low),
+                    high: resampled.high.max(narrowest.high),
+                }
             }
             Self::Exact(estimate) => Interval { low: *estimate, high: *estimate },
             Self::Unbounded(_) => unbounded,
@@ -104,9 +112,10 @@ impl Estimator {
             Self::Score(_, name) | Self::Share { name, .. } | Self::Quantile(_, name) => name,
             Self::QuantileDifference(_) => "paired-quantiles/1",
             Self::Bootstrap { bootstrap, accelerated, .. } => {
-                match *accelerated && bootstrap.interval(tail).accelerated {
-                    true => "bootstrap-bca/2",
-                    false => "bootstrap-percentile/2",
+                if *accelerated && bootstrap.interval(tail).accelerated {
+                    "bootstrap-bca/2"
+                } else {
+                    "bootstrap-percentile/2"
                 }
             }
             Self::Exact(_) => "exact/1",

@@ -5,7 +5,7 @@ use super::estimator::Estimator;
 use super::named_method::named_estimator;
 use super::record::{ConditionKind, ConditionRecord};
 use super::sample::{ConditionSample, SampleData, SampleError};
-use super::seed::child;
+use super::seed::derive_seed;
 use super::selection::{Scores, select_examples};
 use super::spec::{CheckSpec, Goal, Stat};
 use super::verdict::Verdict;
@@ -87,21 +87,23 @@ impl ConditionSpec<'_> {
             return self.cannot_test_record(None, format!("`{name}` is NaN or infinite"));
         }
         let Some(value) = flat.values.get(name).copied() else {
-            let known: Vec<&str> = flat.values.keys().map(String::as_str).collect();
-            let reason = format!("unknown metric `{name}`; available: {}", known.join(", "));
+            let available: Vec<&str> = flat.values.keys().map(String::as_str).collect();
+            let reason = format!("unknown metric `{name}`; available: {}", available.join(", "));
             return self.cannot_test_record(None, reason);
         };
+
         let holds = match self.kind {
             ConditionKind::Min => value >= self.bound,
             _ => value <= self.bound,
         };
-        let (verdict, relation) = if holds { (Verdict::Pass, "") } else { (Verdict::Fail, "not ") };
-        let side = if self.kind == ConditionKind::Min { "at least" } else { "at most" };
+        let (verdict, negation) = if holds { (Verdict::Pass, "") } else { (Verdict::Fail, "not ") };
+        let comparison = if self.kind == ConditionKind::Min { "at least" } else { "at most" };
         let reason = format!(
-            "{} is {relation}{side} {} (no interval: no per-example rows)",
+            "{} is {negation}{comparison} {} (no interval: no per-example rows)",
             format::value(value, false),
             format::value(self.bound, false)
         );
+
         ConditionRecord {
             verdict,
             candidate: Some(value),
@@ -117,16 +119,23 @@ impl ConditionSpec<'_> {
         examples: &[usize],
         slice: Option<&str>,
     ) -> ConditionRecord {
-        let (ours, theirs) = (&evidence.candidate, evidence.baseline.as_ref());
-        let is_negative = self.kind == ConditionKind::Min && self.bound < 0.0;
-        let selection =
-            match select_examples(ours, theirs, examples, self.lower_wins(), is_negative) {
-                Ok(selection) => selection,
-                Err(reason) => return self.cannot_test_record(slice, reason),
-            };
-        let draws = ours.table.len() as u64 * u64::from(self.resamples);
-        let seed = (draws <= DRAWS_MAX).then(|| self.stream(slice));
-        let sample = ConditionSample::of(ours, theirs, evidence.clusters.as_deref(), &selection);
+        let (candidate, baseline) = (&evidence.candidate, evidence.baseline.as_ref());
+        let has_negative_bound = self.kind == ConditionKind::Min && self.bound < 0.0;
+        let selection = match select_examples(
+            candidate,
+            baseline,
+            examples,
+            self.lower_is_better(),
+            has_negative_bound,
+        ) {
+            Ok(selection) => selection,
+            Err(reason) => return self.cannot_test_record(slice, reason),
+        };
+
+        let draws = candidate.table.len() as u64 * u64::from(self.resamples);
+        let seed = (draws <= DRAWS_MAX).then(|| self.stream_seed(slice));
+        let sample =
+            ConditionSample::of(candidate, baseline, evidence.clusters.as_deref(), &selection);
         let record = match sample.and_then(|sample| self.record(&sample, seed, slice)) {
             Ok(record) => record,
             Err(SampleError::TooFew(reason)) if slice.is_some() => ConditionRecord {
@@ -137,15 +146,16 @@ impl ConditionSpec<'_> {
                 self.cannot_test_record(slice, reason)
             }
         };
+
         ConditionRecord {
-            n: selection.kept.len() as u64,
+            n: selection.examples.len() as u64,
             left_out: selection.left_out as u64,
             ..record
         }
     }
 
     /// Returns whether lower values help the candidate to meet the condition.
-    fn lower_wins(&self) -> bool {
+    fn lower_is_better(&self) -> bool {
         match self.kind {
             ConditionKind::Min => false,
             ConditionKind::Max => true,
@@ -161,14 +171,14 @@ impl ConditionSpec<'_> {
         }
     }
 
-    fn stream(&self, slice: Option<&str>) -> u64 {
+    fn stream_seed(&self, slice: Option<&str>) -> u64 {
         let kind = match self.kind {
             ConditionKind::Min => "min",
             ConditionKind::Max => "max",
             ConditionKind::Margin => "margin",
             ConditionKind::AnchorMargin => "anchor",
         };
-        child(self.seed, &[&self.check.name, kind, slice.unwrap_or("")])
+        derive_seed(self.seed, &[&self.check.name, kind, slice.unwrap_or("")])
     }
 
     /// Decides the condition. Without a `seed`, nothing is resampled.
@@ -185,8 +195,9 @@ impl ConditionSpec<'_> {
                 check.metric, check.stat
             )));
         }
+
         let default = default_estimator(check.stat, sample);
-        let by_default = self.verdict(default.interval(self.alpha));
+        let default_verdict = self.verdict(default.interval(self.alpha));
         let resamples = seed.map(|seed| Resamples::Seeded { seed, count: self.resamples });
         let estimator = match check.method {
             None => default,
@@ -195,15 +206,18 @@ impl ConditionSpec<'_> {
         };
         let interval = estimator.interval(self.alpha);
         let verdict = self.verdict(interval);
+
         let is_share = match &sample.data {
             SampleData::Values(values) => values.binary && check.stat == Stat::Mean,
             SampleData::Set { metric, .. } => metric.is_share(),
         };
         let finite = |number: f64| number.is_finite().then_some(number);
-        let level =
-            |wanted| smallest_level(|tail| self.verdict(estimator.interval(tail)) == wanted);
-        let counts = sample.values().and_then(|values| values.counts()).filter(|_| is_share);
+        let p_value_of =
+            |target| smallest_level(|tail| self.verdict(estimator.interval(tail)) == target);
+        let counts =
+            if is_share { sample.values().and_then(|values| values.counts()) } else { None };
         let (candidate, champion) = figures::values(check.stat, sample);
+
         let mut record = ConditionRecord {
             verdict,
             is_share,
@@ -222,16 +236,17 @@ impl ConditionSpec<'_> {
             },
             discordant: counts.map(|counts| [counts.only_candidate, counts.only_champion]),
             test: figures::test(self, sample, seed),
-            p_pass: Some(level(Verdict::Pass)),
-            p_fail: Some(level(Verdict::Fail)),
+            p_pass: Some(p_value_of(Verdict::Pass)),
+            p_fail: Some(p_value_of(Verdict::Fail)),
             detectable: figures::detectable(self, sample, &estimator),
             examples_needed: (verdict == Verdict::Inconclusive)
                 .then(|| figures::examples_needed(self, sample.n(), &estimator))
                 .flatten(),
             ..self.cannot_test_record(slice, String::new())
         };
+
         record.reason = super::text::reason(&record, check.goal);
-        record.reason.extend(self.remark(&record, &estimator, by_default));
+        record.reason.extend(self.remark(&record, &estimator, default_verdict));
         Ok(record)
     }
 
@@ -240,26 +255,27 @@ impl ConditionSpec<'_> {
         &self,
         record: &ConditionRecord,
         estimator: &Estimator,
-        by_default: Verdict,
+        default_verdict: Verdict,
     ) -> Option<String> {
-        if record.verdict == Verdict::Pass && by_default != Verdict::Pass {
+        if record.verdict == Verdict::Pass && default_verdict != Verdict::Pass {
             let method = self.check.method?;
             return Some(format!(" by `method: {method}`; the default method would not pass it"));
         }
-        let Estimator::Share { share, least, .. } = estimator else { return None };
-        let best = least + share.best_bound(self.alpha) * (1.0 - least);
-        let is_capped = self.kind == ConditionKind::Min && best < self.bound;
-        let clusters = record.clusters.filter(|_| is_capped)?;
-        (record.verdict == Verdict::Inconclusive).then(|| {
-            let best = format::value(best, record.is_share);
-            format!("; {clusters} clusters cannot show more than {best}, so add clusters")
+
+        let Estimator::Share { share, range_min, .. } = estimator else { return None };
+        let best_bound = range_min + share.best_bound(self.alpha) * (1.0 - range_min);
+        let is_capped = self.kind == ConditionKind::Min && best_bound < self.bound;
+        let clusters = record.clusters?;
+        (is_capped && record.verdict == Verdict::Inconclusive).then(|| {
+            let best_bound = format::value(best_bound, record.is_share);
+            format!("; {clusters} clusters cannot show more than {best_bound}, so add clusters")
         })
     }
 
     fn verdict(&self, interval: Interval) -> Verdict {
         if self.holds(interval) {
             Verdict::Pass
-        } else if self.is_broken(interval) {
+        } else if self.is_violated(interval) {
             Verdict::Fail
         } else {
             Verdict::Inconclusive
@@ -272,24 +288,24 @@ impl ConditionSpec<'_> {
             ConditionKind::Min => interval.low >= self.bound,
             ConditionKind::Max => interval.high <= self.bound,
             ConditionKind::Margin | ConditionKind::AnchorMargin => {
-                self.gain(interval).low > -self.bound
+                self.as_gain(interval).low > -self.bound
             }
         }
     }
 
     /// Returns whether the whole interval violates the bound.
-    fn is_broken(&self, interval: Interval) -> bool {
+    fn is_violated(&self, interval: Interval) -> bool {
         match self.kind {
             ConditionKind::Min => interval.high < self.bound,
             ConditionKind::Max => interval.low > self.bound,
             ConditionKind::Margin | ConditionKind::AnchorMargin => {
-                self.gain(interval).high < -self.bound
+                self.as_gain(interval).high < -self.bound
             }
         }
     }
 
     /// Orients the interval of a difference so that higher is better.
-    fn gain(&self, interval: Interval) -> Interval {
+    fn as_gain(&self, interval: Interval) -> Interval {
         match self.check.goal {
             Goal::Max => interval,
             Goal::Min => interval.negated(),
@@ -299,17 +315,18 @@ impl ConditionSpec<'_> {
 
 /// Finds by bisection the smallest level at which the interval is decisive. Returns 1 if it is not
 /// decisive even at 0.5.
-fn smallest_level(decides: impl Fn(f64) -> bool) -> f64 {
+fn smallest_level(is_decisive: impl Fn(f64) -> bool) -> f64 {
     let (mut low, mut high) = (LEVEL_MIN, 0.5);
-    if !decides(high) {
+    if !is_decisive(high) {
         return 1.0;
     }
-    if decides(low) {
+    if is_decisive(low) {
         return low;
     }
+
     for _ in 0..40 {
         let middle = (low + high) / 2.0;
-        if decides(middle) { high = middle } else { low = middle }
+        if is_decisive(middle) { high = middle } else { low = middle }
     }
     high
 }

@@ -22,17 +22,18 @@ const T_SKEWNESS_MAX: f64 = 1.0;
 /// Returns the candidate's value and the baseline's.
 pub(super) fn values(stat: Stat, sample: &ConditionSample) -> (f64, Option<f64>) {
     let values = match &sample.data {
-        SampleData::Set { candidate, other, .. } => {
-            return (candidate.value, other.as_ref().map(|other| other.value));
+        SampleData::Set { candidate, baseline, .. } => {
+            return (candidate.value, baseline.as_ref().map(|baseline| baseline.value));
         }
         SampleData::Values(values) => values,
     };
+
     let design = sample.design();
-    let of = |values: &[f64]| match stat {
+    let statistic = |values: &[f64]| match stat {
         Stat::Quantile(q) => Quantile::of(values, q, &design).0.estimate,
         Stat::Mean => design.mean(values).0,
     };
-    (of(&values.candidate), values.other.as_deref().map(of))
+    (statistic(&values.candidate), values.baseline.as_deref().map(statistic))
 }
 
 /// Returns Student's t interval of an unweighted, unclustered mean, for comparison with a wider
@@ -42,7 +43,11 @@ pub(super) fn t_interval(
     sample: &ConditionSample,
     estimator: &Estimator,
 ) -> Option<[f64; 2]> {
-    let values = sample.values().filter(|_| sample.is_plain())?;
+    if !sample.is_iid() {
+        return None;
+    }
+
+    let values = sample.values()?;
     let is_wider = match estimator {
         Estimator::Score(..) => !values.binary,
         other => matches!(other, Estimator::Bootstrap { .. }),
@@ -50,7 +55,8 @@ pub(super) fn t_interval(
     if !is_wider || condition.check.stat != Stat::Mean {
         return None;
     }
-    let interval = MeanSummary::of(&values.judged())?.t_interval(condition.alpha)?;
+
+    let interval = MeanSummary::of(&values.tested_values())?.t_interval(condition.alpha)?;
     Some([interval.low, interval.high]).filter(|ends| ends.iter().all(|end| end.is_finite()))
 }
 
@@ -62,31 +68,34 @@ pub(super) fn test(
 ) -> Option<TestRecord> {
     let record =
         |name: &str, p: f64| p.is_finite().then(|| TestRecord { name: name.to_owned(), p });
+
     let values = match &sample.data {
-        SampleData::Set { metric, candidate, other } => {
-            let other = other.as_ref()?;
-            let pairs = candidate.influence.iter().zip(&other.influence);
+        SampleData::Set { metric, candidate, baseline } => {
+            let baseline = baseline.as_ref()?;
+            let pairs = candidate.influence.iter().zip(&baseline.influence);
             let influence: Vec<f64> = pairs.map(|(a, b)| a - b).collect();
             let se = sample.design().spread(&influence).variance.sqrt();
-            let z = Some((candidate.value - other.value) / se).filter(|z| z.is_finite())?;
+            let z = Some((candidate.value - baseline.value) / se).filter(|z| z.is_finite())?;
             let name = if matches!(metric, SetMetric::RocAuc(_)) { "delong/1" } else { "wald/1" };
             return record(name, 2.0 * normal_cdf(-z.abs()));
         }
         SampleData::Values(values) => values,
     };
-    if values.other.is_none() || condition.check.stat != Stat::Mean || sample.weights.is_some() {
+    if values.baseline.is_none() || condition.check.stat != Stat::Mean || sample.weights.is_some() {
         return None;
     }
-    let differences = values.judged();
+
+    let differences = values.tested_values();
     if let Some((groups, count)) = &sample.clusters {
         return record("clustered-t/1", ClusteredMean::of(&differences, groups, *count)?.p()?);
     }
     if let Some(counts) = values.counts() {
         return record("mcnemar-mid-p/1", counts.mcnemar().mid_p);
     }
+
     let summary = MeanSummary::of(&differences)?;
     let suits_t = summary.n >= T_PAIRS_MIN && summary.skewness.abs() <= T_SKEWNESS_MAX;
-    if let (false, Some(seed)) = (suits_t, seed) {
+    if !suits_t && let Some(seed) = seed {
         let flip = sign_flip(&differences, condition.resamples, seed ^ 1);
         return record(if flip.exact { "sign-flip-exact/1" } else { "sign-flip/1" }, flip.p);
     }
@@ -99,12 +108,17 @@ pub(super) fn detectable(
     sample: &ConditionSample,
     estimator: &Estimator,
 ) -> Option<f64> {
-    let (alpha, bound) = (condition.alpha, condition.bound);
+    let alpha = condition.alpha;
+    let bound = condition.bound;
     let counts = sample.values().and_then(|values| values.counts());
-    if let (Some(counts), true, Stat::Mean) = (counts, sample.is_plain(), condition.check.stat) {
+    if let Some(counts) = counts
+        && sample.is_iid()
+        && condition.check.stat == Stat::Mean
+    {
         let discordance = counts.discordant() as f64 / counts.n() as f64;
         return mcnemar_mde(counts.n(), discordance, alpha, POWER);
     }
+
     let (se, df) = match estimator {
         Estimator::Quantile(..) | Estimator::Exact(_) => return None,
         Estimator::ClusteredT(mean) => (mean.se, mean.clusters as f64 - 1.0),
@@ -117,6 +131,7 @@ pub(super) fn detectable(
         // The interval's width already allows for a small sample.
         other => (other.se(alpha), f64::INFINITY),
     };
+
     // The test is one-sided for an absolute bound and two-sided for a difference.
     let level = if sample.is_paired() { alpha } else { 2.0 * alpha };
     Some(mean_mde(se, df, level, POWER)).filter(|mde| mde.is_finite() && *mde > 0.0)
@@ -128,12 +143,18 @@ pub(super) fn examples_needed(
     n: usize,
     estimator: &Estimator,
 ) -> Option<u64> {
-    let (estimate, threshold) = (estimator.estimate(), condition.threshold());
+    let estimate = estimator.estimate();
+    let threshold = condition.threshold();
     let interval = estimator.interval(condition.alpha);
-    let arm = if threshold < estimate { estimate - interval.low } else { interval.high - estimate };
+    let interval_radius =
+        if threshold < estimate { estimate - interval.low } else { interval.high - estimate };
+
     let z = normal_quantile_upper(condition.alpha);
-    let ratio = (z + normal_quantile_upper(1.0 - POWER)) * arm / z / (estimate - threshold).abs();
+    let ratio = (z + normal_quantile_upper(1.0 - POWER)) * interval_radius
+        / z
+        / (estimate - threshold).abs();
     let needed = (n as f64 * ratio * ratio).ceil();
+
     // Above 1e9 the estimate practically equals the bound, so a sample size would not be useful
     // advice.
     (needed.is_finite() && needed < 1e9).then(|| (needed as u64).max(n as u64 + 1))

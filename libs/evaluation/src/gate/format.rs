@@ -33,33 +33,34 @@ pub(crate) fn interval(condition: &ConditionRecord) -> Option<String> {
 
 /// Formats a condition's bound with its key in the pipeline file, such as `min 80.00 %`.
 pub(crate) fn bound(condition: &ConditionRecord) -> String {
-    let (key, as_share): (_, fn(f64, bool) -> String) = match condition.kind {
+    let (key, format_share): (_, fn(f64, bool) -> String) = match condition.kind {
         ConditionKind::Min => ("min", value),
         ConditionKind::Max => ("max", value),
         ConditionKind::Margin | ConditionKind::AnchorMargin => ("margin", size),
     };
-    match condition.is_share {
-        true => format!("{key} {}", as_share(condition.bound, true)),
-        false => format!("{key} {}", trimmed(plain(condition.bound))),
+    if condition.is_share {
+        format!("{key} {}", format_share(condition.bound, true))
+    } else {
+        format!("{key} {}", trim_zeros(four_digits(condition.bound)))
     }
 }
 
 /// Formats a confidence level, such as `90 %` or `99.8 %`.
 pub(crate) fn level(level: f64) -> String {
-    format!("{} %", trimmed(format!("{:.4}", level * 100.0)))
+    format!("{} %", trim_zeros(format!("{:.4}", level * 100.0)))
 }
 
 /// Formats two scores of one example, with all digits if rounding would hide their difference.
 pub(crate) fn scores(scores: [Option<f64>; 2]) -> [String; 2] {
-    let both = |format: fn(f64) -> String| {
+    let format_both = |format: fn(f64) -> String| {
         scores.map(|score| score.map_or_else(|| "no answer".to_owned(), format))
     };
-    let rounded = both(|score| trimmed(plain(score)));
-    if rounded[0] == rounded[1] { both(|score| format!("{score:?}")) } else { rounded }
+    let rounded = format_both(|score| trim_zeros(four_digits(score)));
+    if rounded[0] == rounded[1] { format_both(|score| format!("{score:?}")) } else { rounded }
 }
 
 /// Removes the trailing zeros of a decimal fraction.
-fn trimmed(number: String) -> String {
+fn trim_zeros(number: String) -> String {
     if !number.contains('.') || number.contains('e') {
         return number;
     }
@@ -68,7 +69,7 @@ fn trimmed(number: String) -> String {
 
 /// Formats a metric value.
 pub(crate) fn value(number: f64, is_share: bool) -> String {
-    if is_share { format!("{:.2} %", number * 100.0) } else { plain(number) }
+    if is_share { format!("{:.2} %", number * 100.0) } else { four_digits(number) }
 }
 
 /// Formats a signed difference.
@@ -77,26 +78,27 @@ pub(crate) fn difference(number: f64, is_share: bool) -> String {
     if is_share {
         format!("{sign}{:.2} pt", number * 100.0)
     } else {
-        format!("{sign}{}", plain(number))
+        format!("{sign}{}", four_digits(number))
     }
 }
 
 /// Formats a margin or another unsigned magnitude.
 pub(crate) fn size(number: f64, is_share: bool) -> String {
-    if is_share { format!("{:.2} pt", number * 100.0) } else { plain(number) }
+    if is_share { format!("{:.2} pt", number * 100.0) } else { four_digits(number) }
 }
 
 /// Formats a p-value.
-pub(crate) fn p(number: f64) -> String {
+pub(crate) fn p_value(number: f64) -> String {
     if number < 0.0001 { "p < 0.0001".to_owned() } else { format!("p = {number:.4}") }
 }
 
 /// Formats a number with about four significant digits, using an exponent only for very small
 /// values.
-fn plain(number: f64) -> String {
+fn four_digits(number: f64) -> String {
     if number.is_infinite() {
         return if number > 0.0 { "unbounded" } else { "-unbounded" }.to_owned();
     }
+
     let magnitude = number.abs();
     let decimals = match magnitude {
         _ if magnitude >= 1000.0 => 0,
@@ -124,6 +126,6 @@ mod tests {
         assert_eq!([level(0.9), level(0.998)], ["90 %", "99.8 %"]);
         assert_eq!(scores([Some(100.0), None]), ["100", "no answer"]);
         assert_eq!(scores([Some(0.25), Some(0.250_000_1)]), ["0.25", "0.2500001"]);
-        assert_eq!(p(1e-9), "p < 0.0001");
+        assert_eq!(p_value(1e-9), "p < 0.0001");
     }
 }

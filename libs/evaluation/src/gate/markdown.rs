@@ -9,7 +9,7 @@ use super::changes::{ChangeSummary, ScoreChanges};
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
 use super::spec::OnFail;
-use super::summary::{rank, slack};
+use super::summary::{severity_rank, slack};
 use super::verdict::Verdict;
 use crate::results::without_cell_values;
 
@@ -33,25 +33,34 @@ impl DecisionRecord {
     /// Renders the decision as Markdown: the verdict table, the reasons, the notes and the examples
     /// that lost most.
     pub fn render_markdown(&self) -> String {
-        let (mark, verdict) = (mark(self.verdict), self.verdict);
-        let mut out = format!("### Gate: {mark} {verdict}\n\n{}\n", sentence(&self.models()));
+        let icon = verdict_icon(self.verdict);
+        let models = escaped_sentence(&self.models_headline());
+        let mut out = format!("### Gate: {icon} {}\n\n{models}\n", self.verdict);
+
         let conditions = self.checks.iter().flat_map(|check| &check.conditions);
-        let with_interval = conditions.filter(|c| format::interval(c).is_some());
-        let levels: BTreeSet<String> = with_interval.map(|c| format::level(c.level)).collect();
+        let with_interval = conditions.filter(|condition| format::interval(condition).is_some());
+        let levels: BTreeSet<String> =
+            with_interval.map(|condition| format::level(condition.level)).collect();
         for is_anchor in [false, true] {
-            verdict_table(&mut out, &rows(&self.checks, is_anchor), levels.len() > 1);
+            write_verdict_table(&mut out, &rows(&self.checks, is_anchor), levels.len() > 1);
         }
+
         // Writing to a string cannot fail.
         if let Some(level) = levels.first() {
             let level = if levels.len() == 1 { format!("{level} ") } else { String::new() };
             let _ = writeln!(out, "\nThe ranges are {level}confidence intervals.");
         }
-        list(&mut out, self.distinct_reasons().into_iter().map(|reason| item("", reason)));
+
+        write_limited_lines(
+            &mut out,
+            self.distinct_reasons().into_iter().map(|reason| list_item("", reason)),
+        );
         let notes = self.all_notes();
-        let notes = notes.iter().map(|note| item("note: ", note));
-        list(&mut out, notes.chain(self.checks.iter().filter_map(detectable)));
+        let notes = notes.iter().map(|note| list_item("note: ", note));
+        write_limited_lines(&mut out, notes.chain(self.checks.iter().filter_map(detectable_item)));
+
         if let (Some(summary), Some(changes)) = (&self.changes, self.main_changes()) {
-            changed_examples(&mut out, summary, changes);
+            write_changed_examples(&mut out, summary, changes);
         }
         out
     }
@@ -67,20 +76,27 @@ fn rows(checks: &[CheckRecord], is_anchor: bool) -> Vec<Row<'_>> {
                 slices.entry(condition.slice.as_deref()).or_default().push(condition);
             }
         }
-        let first = rows.len();
+
+        let first_row = rows.len();
         for conditions in slices.into_values() {
             // A comparison also leaves out the champion's error rows, so its value may differ.
-            let values =
-                conditions.iter().filter_map(|c| Some(format::value(c.candidate?, c.is_share)));
+            let values = conditions.iter().filter_map(|condition| {
+                Some(format::value(condition.candidate?, condition.is_share))
+            });
             if values.collect::<BTreeSet<_>>().len() <= 1 {
                 rows.push(Row { check, conditions });
             } else {
-                rows.extend(conditions.into_iter().map(|c| Row { check, conditions: vec![c] }));
+                rows.extend(
+                    conditions
+                        .into_iter()
+                        .map(|condition| Row { check, conditions: vec![condition] }),
+                );
             }
         }
-        rows[first..].sort_by(|a, b| a.slack().total_cmp(&b.slack()));
+        rows[first_row..].sort_by(|a, b| a.slack().total_cmp(&b.slack()));
     }
-    rows.sort_by_key(|row| (row.check.on_fail == OnFail::Warn, rank(Some(row.verdict()))));
+
+    rows.sort_by_key(|row| (row.check.on_fail == OnFail::Warn, severity_rank(Some(row.verdict()))));
     rows
 }
 
@@ -90,11 +106,14 @@ impl Row<'_> {
     }
 
     fn slack(&self) -> f64 {
-        self.conditions.iter().map(|c| slack(c, self.check.goal)).fold(f64::INFINITY, f64::min)
+        self.conditions
+            .iter()
+            .map(|condition| slack(condition, self.check.goal))
+            .fold(f64::INFINITY, f64::min)
     }
 
     fn comparison(&self) -> Option<&ConditionRecord> {
-        self.conditions.iter().copied().find(|c| format::baseline(c.kind).is_some())
+        self.conditions.iter().copied().find(|condition| format::baseline(condition.kind).is_some())
     }
 
     fn cells(&self, has_baseline: bool, shows_level: bool) -> Vec<String> {
@@ -105,44 +124,56 @@ impl Row<'_> {
             let interval = format::interval(condition).map(|range| format!("{range}{level}"));
             Some(format!("{estimate} ({})", interval.as_deref().unwrap_or("no interval")))
         };
+
         let comparison = self.comparison();
-        let mut absolute = self.conditions.iter().filter(|c| format::baseline(c.kind).is_none());
+        let mut absolute_bounds =
+            self.conditions.iter().filter(|condition| format::baseline(condition.kind).is_none());
         let value = |number: Option<f64>| Some(format::value(number?, comparison?.is_share));
-        let candidate = absolute.find_map(|c| estimate(c)).or_else(|| value(comparison?.candidate));
-        let figures = match has_baseline {
-            true => {
-                let baseline = value(comparison.and_then(|c| c.champion));
-                vec![baseline, candidate, comparison.and_then(estimate)]
-            }
-            false => vec![candidate],
+        let candidate = absolute_bounds
+            .find_map(|condition| estimate(condition))
+            .or_else(|| value(comparison?.candidate));
+        let figures = if has_baseline {
+            let baseline = value(comparison.and_then(|condition| condition.champion));
+            vec![baseline, candidate, comparison.and_then(estimate)]
+        } else {
+            vec![candidate]
         };
+
         let bound = |condition: &&ConditionRecord| match self.conditions.len() {
             1 => format::bound(condition),
-            _ => format!("{} {}", mark(condition.verdict), format::bound(condition)),
+            _ => format!("{} {}", verdict_icon(condition.verdict), format::bound(condition)),
         };
         let slice = self.conditions.first().and_then(|condition| condition.slice.as_deref());
-        let slice = slice.map(|slice| format!(" \\[{}\\]", name(slice))).unwrap_or_default();
-        let warns = if self.check.on_fail == OnFail::Warn { " (warn-only)" } else { "" };
-        let mut cells = vec![format!("{}{slice}", name(&self.check.name))];
+        let slice =
+            slice.map(|slice| format!(" \\[{}\\]", escaped_name(slice))).unwrap_or_default();
+        let warn_suffix = if self.check.on_fail == OnFail::Warn { " (warn-only)" } else { "" };
+
+        let mut cells = vec![format!("{}{slice}", escaped_name(&self.check.name))];
         cells.extend(figures.into_iter().map(|figure| figure.unwrap_or_else(|| "–".to_owned())));
         cells.push(self.conditions.iter().map(bound).collect::<Vec<_>>().join(", "));
-        cells.push(format!("{} {}{warns}", mark(self.verdict()), self.verdict()));
+        cells.push(format!("{} {}{warn_suffix}", verdict_icon(self.verdict()), self.verdict()));
         cells
     }
 }
 
-fn verdict_table(out: &mut String, rows: &[Row<'_>], shows_level: bool) {
+fn write_verdict_table(out: &mut String, rows: &[Row<'_>], shows_level: bool) {
     let baseline = rows.iter().find_map(|row| format::baseline(row.comparison()?.kind));
     let titles = match baseline {
         Some(baseline) => vec!["check", baseline, "candidate", "difference", "required", "verdict"],
         None => vec!["check", "candidate", "required", "verdict"],
     };
-    table(out, &titles, rows.iter().map(|row| row.cells(baseline.is_some(), shows_level)));
+    write_table(out, &titles, rows.iter().map(|row| row.cells(baseline.is_some(), shows_level)));
 }
 
-fn changed_examples(out: &mut String, summary: &ChangeSummary, changes: &ScoreChanges) {
-    let _ = writeln!(out, "\n{}. `runyard gate diff` lists them.", sentence(&changes.sentence()));
-    let columns: Vec<String> = summary.columns.iter().take(COLUMNS_MAX).map(|c| name(c)).collect();
+fn write_changed_examples(out: &mut String, summary: &ChangeSummary, changes: &ScoreChanges) {
+    let _ = writeln!(
+        out,
+        "\n{}. `runyard gate diff` lists them.",
+        escaped_sentence(&changes.sentence())
+    );
+
+    let columns: Vec<String> =
+        summary.columns.iter().take(COLUMNS_MAX).map(|column| escaped_name(column)).collect();
     let mut titles = vec!["got worse", "champion", "candidate"];
     titles.extend(columns.iter().map(String::as_str));
     let examples = changes.worst.iter().map(|example| {
@@ -150,68 +181,73 @@ fn changed_examples(out: &mut String, summary: &ChangeSummary, changes: &ScoreCh
         let cells = example.cells.iter().take(COLUMNS_MAX).map(|cell| escape(cell));
         [escape(&example.id)].into_iter().chain(scores).chain(cells).collect()
     });
-    table(out, &titles, examples);
+    write_table(out, &titles, examples);
+
     let slices = changes.slices.iter().map(|slice| {
-        let title = format!("{} = {}", name(&slice.column), name(&slice.value));
+        let title = format!("{} = {}", escaped_name(&slice.column), escaped_name(&slice.value));
         let head = [title, slice.examples.to_string()];
         head.into_iter().chain(slice.figures(changes.is_share)).collect()
     });
-    table(out, &["lost most", "examples", "champion", "candidate", "difference"], slices);
+    write_table(out, &["lost most", "examples", "champion", "candidate", "difference"], slices);
 }
 
-fn detectable(check: &CheckRecord) -> Option<String> {
-    let whole = check.conditions.iter().find(|c| c.slice.is_none() && c.champion.is_some())?;
+fn detectable_item(check: &CheckRecord) -> Option<String> {
+    let overall = check
+        .conditions
+        .iter()
+        .find(|condition| condition.slice.is_none() && condition.champion.is_some())?;
     Some(format!(
         "* {}: {} examples can detect a difference of {} or more (power 80 %)\n",
-        name(&check.name),
-        whole.n,
-        format::size(whole.detectable?, whole.is_share)
+        escaped_name(&check.name),
+        overall.n,
+        format::size(overall.detectable?, overall.is_share)
     ))
 }
 
 /// Writes a table, unless it has no rows. The cells must be escaped.
-fn table(out: &mut String, titles: &[&str], rows: impl Iterator<Item = Vec<String>>) {
+fn write_table(out: &mut String, titles: &[&str], rows: impl Iterator<Item = Vec<String>>) {
     let mut rows = rows.map(|cells| format!("| {} |\n", cells.join(" | "))).peekable();
     if rows.peek().is_some() {
         let _ = write!(out, "\n| {} |\n|{}", titles.join(" | "), " --- |".repeat(titles.len()));
-        list(out, rows);
+        write_limited_lines(out, rows);
     }
 }
 
 /// Writes a newline, then as many lines as fit into one part, then the number of the others.
-fn list(out: &mut String, lines: impl Iterator<Item = String>) {
+fn write_limited_lines(out: &mut String, lines: impl Iterator<Item = String>) {
     let mut lines = lines.peekable();
     if lines.peek().is_some() {
         out.push('\n');
     }
+
     let end = out.len() + PART_BYTES_MAX;
     while let Some(line) = lines.next_if(|line| out.len() + line.len() <= end) {
         out.push_str(&line);
     }
-    if let more @ 1.. = lines.count() {
-        let _ = writeln!(out, "\n`runyard gate show` has {more} more.");
+    if let omitted @ 1.. = lines.count() {
+        let _ = writeln!(out, "\n`runyard gate show` has {omitted} more.");
     }
 }
 
 /// Formats a list item. Lines after the first are code or a program's output.
-fn item(prefix: &str, text: &str) -> String {
+fn list_item(prefix: &str, text: &str) -> String {
     let text = &without_cell_values(text);
-    let Some((first, code)) = text.split_once('\n') else {
-        return format!("* {prefix}{}\n", sentence(text));
+    let Some((first_line, code)) = text.split_once('\n') else {
+        return format!("* {prefix}{}\n", escaped_sentence(text));
     };
     let code = code_block("python", &shorten(code, SENTENCE_CHARS_MAX)).replace('\n', "\n  ");
-    format!("* {prefix}{}\n\n  {code}\n", sentence(first))
+    format!("* {prefix}{}\n\n  {code}\n", escaped_sentence(first_line))
 }
 
-fn name(text: &str) -> String {
+fn escaped_name(text: &str) -> String {
     escape(&shorten(text, NAME_CHARS_MAX))
 }
 
-fn sentence(text: &str) -> String {
+fn escaped_sentence(text: &str) -> String {
     escape(&shorten(text, SENTENCE_CHARS_MAX))
 }
 
-fn mark(verdict: Verdict) -> &'static str {
+fn verdict_icon(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Pass => "✅",
         Verdict::Fail => "❌",

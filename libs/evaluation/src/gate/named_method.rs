@@ -15,22 +15,25 @@ pub(crate) fn named_estimator(
     resamples: Option<Resamples<'_>>,
     default: Estimator,
 ) -> Result<Estimator, String> {
-    let requires = |what: &str| {
-        format!("`{}` of `{}`: method {method} requires {what}", check.stat, check.metric)
+    let requires = |requirement: &str| {
+        format!("`{}` of `{}`: method {method} requires {requirement}", check.stat, check.metric)
     };
     let values = sample.values().ok_or_else(|| requires("one value per example"))?;
-    if let Some(what) = unmet_requirement(method, check.stat, sample, values) {
-        return Err(requires(what));
+    if let Some(requirement) = unmet_requirement(method, check.stat, sample, values) {
+        return Err(requires(requirement));
     }
+
     let (successes, n) = (values.successes(), sample.n() as u64);
-    let found = match method {
+    let estimator = match method {
         MethodName::Wilson => Some(Estimator::Wilson { successes, n }),
         MethodName::ClopperPearson => Some(Estimator::ClopperPearson { successes, n }),
         MethodName::Newcombe => values.counts().map(Estimator::Newcombe),
         MethodName::AgrestiMin => values.counts().map(Estimator::AgrestiMin),
         MethodName::T => match &sample.clusters {
-            None => MeanSummary::of(&values.judged()).filter(|s| s.sd > 0.0).map(Estimator::T),
-            Some((groups, count)) => ClusteredMean::of(&values.judged(), groups, *count)
+            None => MeanSummary::of(&values.tested_values())
+                .filter(|summary| summary.sd > 0.0)
+                .map(Estimator::T),
+            Some((groups, count)) => ClusteredMean::of(&values.tested_values(), groups, *count)
                 .filter(|mean| mean.se > 0.0)
                 .map(Estimator::ClusteredT),
         },
@@ -40,11 +43,11 @@ pub(crate) fn named_estimator(
             return Ok(Estimator::Bootstrap {
                 bootstrap: bootstrap(check.stat, sample, values, resamples),
                 accelerated: method == MethodName::Bca,
-                floor: Box::new(default),
+                narrowest: Box::new(default),
             });
         }
     };
-    Ok(found.unwrap_or(default))
+    Ok(estimator.unwrap_or(default))
 }
 
 fn unmet_requirement(
@@ -57,16 +60,19 @@ fn unmet_requirement(
         AgrestiMin, Bca, ClopperPearson, Clustered, Newcombe, OrderStatistics, Percentile, T,
         Wilson,
     };
-    let (is_mean, paired) = (stat == Stat::Mean, values.other.is_some());
+
+    let is_mean = stat == Stat::Mean;
+    let is_paired = values.baseline.is_some();
+
     Some(match method {
-        Wilson | ClopperPearson if paired || !values.binary => "0/1 values from a single model",
-        Newcombe | AgrestiMin if !paired || !values.binary => "pairs of 0/1 values",
+        Wilson | ClopperPearson if is_paired || !values.binary => "0/1 values from a single model",
+        Newcombe | AgrestiMin if !is_paired || !values.binary => "pairs of 0/1 values",
         OrderStatistics if is_mean => "a quantile",
         Wilson | ClopperPearson | Newcombe | AgrestiMin | T | Clustered if !is_mean => {
             "`stat: mean`"
         }
         Bca if !is_mean => "`stat: mean`; use `percentile` for a quantile",
-        Percentile if !is_mean && !paired => {
+        Percentile if !is_mean && !is_paired => {
             "two models to compare; use `order-statistics` for one"
         }
         Clustered | OrderStatistics => return None,
@@ -86,20 +92,22 @@ fn bootstrap(
     values: &Values,
     resamples: Resamples<'_>,
 ) -> Bootstrap {
-    if let (Stat::Quantile(q), Some(other)) = (stat, &values.other) {
-        return Bootstrap::of_quantile_difference(&values.candidate, other, q, resamples);
+    if let (Stat::Quantile(q), Some(baseline)) = (stat, &values.baseline) {
+        return Bootstrap::of_quantile_difference(&values.candidate, baseline, q, resamples);
     }
-    let judged = values.judged();
-    if sample.is_plain() {
-        return Bootstrap::of(&RatioOfSums::mean(judged), resamples);
+
+    let tested_values = values.tested_values();
+    if sample.is_iid() {
+        return Bootstrap::of(&RatioOfSums::mean(tested_values), resamples);
     }
-    let n = judged.len();
+
+    let n = tested_values.len();
     let weights = sample.weights.clone().unwrap_or_else(|| vec![1.0; n]);
     let (groups, count) = sample.clusters.clone().unwrap_or_else(|| ((0..n).collect(), n));
-    let (mut top, mut bottom) = (vec![0.0; count], vec![0.0; count]);
-    for ((value, weight), group) in judged.iter().zip(&weights).zip(&groups) {
-        top[*group] += value * weight;
-        bottom[*group] += weight;
+    let (mut numerators, mut denominators) = (vec![0.0; count], vec![0.0; count]);
+    for ((value, weight), group) in tested_values.iter().zip(&weights).zip(&groups) {
+        numerators[*group] += value * weight;
+        denominators[*group] += weight;
     }
-    Bootstrap::of(&RatioOfSums::ratio(top, bottom), resamples)
+    Bootstrap::of(&RatioOfSums::ratio(numerators, denominators), resamples)
 }

@@ -12,57 +12,64 @@ pub(super) fn notes(input: &GateInput<'_>) -> Vec<String> {
             sides.push((role, side));
         }
     }
+
     // A note that holds for several models appears once.
     let mut notes: Vec<(String, Vec<&str>)> = Vec::new();
     for (role, side) in sides {
-        for text in of_side(input, side, role) {
-            match notes.iter_mut().find(|(known, _)| *known == text) {
+        for text in side_notes(input, side, role) {
+            match notes.iter_mut().find(|(existing, _)| *existing == text) {
                 Some((_, roles)) if roles.contains(&role) => {}
                 Some((_, roles)) => roles.push(role),
                 None => notes.push((text, vec![role])),
             }
         }
     }
+
     notes.into_iter().map(|(text, roles)| format!("{}: {text}", roles.join(", "))).collect()
 }
 
-fn of_side(input: &GateInput<'_>, side: &Side, role: &'static str) -> Vec<String> {
+fn side_notes(input: &GateInput<'_>, side: &Side, role: &'static str) -> Vec<String> {
     let table = match &side.results {
         Ok(Results::Rows(table)) => table,
         Ok(Results::Flat(flat)) => return flat.warnings.clone(),
         Err(_) => return Vec::new(),
     };
+
     let mut notes = table.notes().warnings.clone();
-    let crashed: Vec<usize> = (0..table.len()).filter(|e| table.is_crashed(*e)).collect();
+    let crashed: Vec<usize> =
+        (0..table.len()).filter(|example| table.is_crashed(*example)).collect();
     let effect = match (role, table.error_rows) {
         ("candidate", ErrorRows::Drop) => "`error-rows: drop` leaves them out",
         ("candidate", _) => "their error rows score 0",
         _ => "they have error rows, and are left out of the comparison",
     };
-    notes.extend(note(table, &crashed, effect));
+    notes.extend(note_on_examples(table, &crashed, effect));
+
     for check in &input.spec.checks {
         if let Ok(scores) = Scores::of(table, &check.metric, role) {
-            notes.extend(left_out(table, &scores, &check.metric));
+            notes.extend(left_out_notes(table, &scores, &check.metric));
         }
     }
     notes
 }
 
 /// Says which examples a check of this metric does not count, and why.
-fn left_out(table: &Table, scores: &Scores<'_>, metric: &str) -> Vec<String> {
-    let all: Vec<usize> = (0..table.len()).collect();
-    let counts = |e: usize| scores.is_asked(e) && !table.dropped[e];
-    let unasked = select(&all, |e| !scores.is_asked(e) && !table.dropped[e]);
-    let missing = select(&all, |e| counts(e) && scores.is_missing(e));
-    let lacking = format!("not counted for `{metric}`, which {} lacks", table.files_of(&unasked));
+fn left_out_notes(table: &Table, scores: &Scores<'_>, metric: &str) -> Vec<String> {
+    let examples: Vec<usize> = (0..table.len()).collect();
+    let is_counted = |example: usize| scores.covers(example) && !table.dropped[example];
+    let uncovered = select(&examples, |example| !scores.covers(example) && !table.dropped[example]);
+    let missing = select(&examples, |example| is_counted(example) && scores.is_missing(example));
+
+    let uncovered_text =
+        format!("not counted for `{metric}`, which {} lacks", table.files_of(&uncovered));
     let notes = [
-        note(table, &missing, &format!("no value for `{metric}`")),
-        note(table, &unasked, &lacking),
+        note_on_examples(table, &missing, &format!("no value for `{metric}`")),
+        note_on_examples(table, &uncovered, &uncovered_text),
     ];
     notes.into_iter().flatten().collect()
 }
 
-fn note(table: &Table, examples: &[usize], text: &str) -> Option<String> {
+fn note_on_examples(table: &Table, examples: &[usize], text: &str) -> Option<String> {
     let ids = format_first_five_ids(examples.iter().map(|example| &table.ids()[*example]));
     (!examples.is_empty())
         .then(|| format!("{} of {} examples ({ids}): {text}", examples.len(), table.len()))

@@ -234,6 +234,7 @@ impl DecisionRecord {
         struct Head {
             format: u32,
         }
+
         // Check the format version first, because the body of a newer record may not parse.
         let head: Head = serde_json::from_slice(bytes)?;
         if head.format > RECORD_FORMAT {

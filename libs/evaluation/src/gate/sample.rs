@@ -23,14 +23,14 @@ pub(crate) struct ConditionSample {
 #[derive(Debug, Clone)]
 pub(crate) enum SampleData {
     Values(Values),
-    Set { metric: SetMetric, candidate: SetScore, other: Option<SetScore> },
+    Set { metric: SetMetric, candidate: SetScore, baseline: Option<SetScore> },
 }
 
 /// One number per example and model.
 #[derive(Debug, Clone)]
 pub(crate) struct Values {
     pub(crate) candidate: Vec<f64>,
-    pub(crate) other: Option<Vec<f64>>,
+    pub(crate) baseline: Option<Vec<f64>>,
     /// Whether the metric has only the values 0 and 1.
     pub(crate) binary: bool,
 }
@@ -48,54 +48,57 @@ impl ConditionSample {
     /// Collects the values of the selected examples. `clusters` has the cluster of every example
     /// in the table.
     pub(crate) fn of(
-        ours: &Scores<'_>,
-        theirs: Option<&Scores<'_>>,
+        candidate: &Scores<'_>,
+        baseline: Option<&Scores<'_>>,
         clusters: Option<&[u32]>,
         selection: &Selection,
     ) -> Result<Self, SampleError> {
-        let kept = &selection.kept;
-        let clusters = clusters.and_then(|clusters| renumber(clusters, kept));
+        let examples = &selection.examples;
+        let clusters = clusters.and_then(|clusters| renumber(clusters, examples));
         let too_few = |reason: &str| Err(SampleError::TooFew(reason.to_owned()));
-        match (kept.len(), &clusters) {
+        match (examples.len(), &clusters) {
             (0, _) => return too_few("no usable examples remain"),
             (1, _) => return too_few("cannot estimate variance from a single example"),
             (_, Some((_, 1))) => return too_few("cannot estimate variance from a single cluster"),
             _ => {}
         }
-        let pick = |column: &[f64]| kept.iter().map(|e| column[*e]).collect::<Vec<f64>>();
+
+        let selected_values =
+            |column: &[f64]| examples.iter().map(|example| column[*example]).collect::<Vec<f64>>();
         // The candidate's error rows may lack a weight; the baseline's are not in the sample.
-        let weights = theirs.unwrap_or(ours).table.weights.as_deref();
-        let weights = weights.and_then(|weights| unequal_weights(weights, kept));
+        let weights = baseline.unwrap_or(candidate).table.weights.as_deref();
+        let weights = weights.and_then(|weights| unequal_weights(weights, examples));
         let score = |metric, predictions| {
-            set_metrics::score(metric, predictions, kept, weights.as_deref()).map_err(|error| {
+            set_metrics::score(metric, predictions, examples, weights.as_deref()).map_err(|error| {
                 match error {
                     SetMetricError::Unsuitable(reason) => SampleError::Unsuitable(reason),
                     SetMetricError::Undefined(reason) => SampleError::TooFew(reason),
                 }
             })
         };
-        let mixed = || {
+        let mixed_sources_error = || {
             let reason = "only one of the two results has a column with the metric's name";
             SampleError::Unsuitable(reason.to_owned())
         };
-        let data = match (&ours.source, theirs.map(|scores| &scores.source)) {
-            (Source::Column(metric), other) => {
-                let other = match other {
-                    Some(Source::Set(..)) => return Err(mixed()),
-                    Some(Source::Column(other)) => Some(*other),
+
+        let data = match (&candidate.source, baseline.map(|scores| &scores.source)) {
+            (Source::Column(metric), baseline) => {
+                let baseline = match baseline {
+                    Some(Source::Set(..)) => return Err(mixed_sources_error()),
+                    Some(Source::Column(baseline)) => Some(*baseline),
                     None => None,
                 };
                 SampleData::Values(Values {
-                    candidate: pick(&metric.values),
-                    other: other.map(|other| pick(&other.values)),
-                    binary: metric.binary && other.is_none_or(|other| other.binary),
+                    candidate: selected_values(&metric.values),
+                    baseline: baseline.map(|baseline| selected_values(&baseline.values)),
+                    binary: metric.binary && baseline.is_none_or(|baseline| baseline.binary),
                 })
             }
-            (Source::Set(metric, predictions), other) => SampleData::Set {
+            (Source::Set(metric, predictions), baseline) => SampleData::Set {
                 metric: metric.clone(),
                 candidate: score(metric, predictions)?,
-                other: match other {
-                    Some(Source::Column(_)) => return Err(mixed()),
+                baseline: match baseline {
+                    Some(Source::Column(_)) => return Err(mixed_sources_error()),
                     Some(Source::Set(_, predictions)) => Some(score(metric, predictions)?),
                     None => None,
                 },
@@ -113,15 +116,15 @@ impl ConditionSample {
     }
 
     /// Returns whether the examples are independent and weigh the same.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub(crate) fn is_iid(&self) -> bool {
         self.weights.is_none() && self.clusters.is_none()
     }
 
     /// Returns whether the sample has a baseline's scores too.
     pub(crate) fn is_paired(&self) -> bool {
         match &self.data {
-            SampleData::Values(values) => values.other.is_some(),
-            SampleData::Set { other, .. } => other.is_some(),
+            SampleData::Values(values) => values.baseline.is_some(),
+            SampleData::Set { baseline, .. } => baseline.is_some(),
         }
     }
 
@@ -142,10 +145,10 @@ impl ConditionSample {
 impl Values {
     /// Returns the candidate's values or, for paired data, the differences (candidate minus
     /// baseline).
-    pub(crate) fn judged(&self) -> Vec<f64> {
-        match &self.other {
+    pub(crate) fn tested_values(&self) -> Vec<f64> {
+        match &self.baseline {
             None => self.candidate.clone(),
-            Some(other) => self.candidate.iter().zip(other).map(|(a, b)| a - b).collect(),
+            Some(baseline) => self.candidate.iter().zip(baseline).map(|(a, b)| a - b).collect(),
         }
     }
 
@@ -156,8 +159,12 @@ impl Values {
 
     /// Returns the 2×2 contingency table if the data are paired 0/1 values.
     pub(crate) fn counts(&self) -> Option<PairedCounts> {
-        let other = self.other.as_ref().filter(|_| self.binary)?;
-        let pairs = self.candidate.iter().zip(other);
+        if !self.binary {
+            return None;
+        }
+
+        let baseline = self.baseline.as_ref()?;
+        let pairs = self.candidate.iter().zip(baseline);
         Some(PairedCounts::of(pairs.map(|(a, b)| (*a == 1.0, *b == 1.0))))
     }
 }
@@ -167,8 +174,8 @@ pub(super) fn renumber(clusters: &[u32], examples: &[usize]) -> Option<(Vec<usiz
     let mut numbers: BTreeMap<u32, usize> = BTreeMap::new();
     let mut groups = Vec::with_capacity(examples.len());
     for example in examples {
-        let next = numbers.len();
-        groups.push(*numbers.entry(clusters[*example]).or_insert(next));
+        let next_number = numbers.len();
+        groups.push(*numbers.entry(clusters[*example]).or_insert(next_number));
     }
     (numbers.len() < examples.len()).then_some((groups, numbers.len()))
 }

@@ -42,7 +42,7 @@ impl<'a> Scores<'a> {
     }
 
     /// Returns whether the example's file has the metric.
-    pub(crate) fn is_asked(&self, example: usize) -> bool {
+    pub(crate) fn covers(&self, example: usize) -> bool {
         match &self.source {
             Source::Column(metric) => metric.is_asked(example),
             Source::Set(_, predictions) => {
@@ -67,37 +67,41 @@ impl<'a> Scores<'a> {
     }
 
     fn has_negatives(&self) -> bool {
-        matches!(&self.source, Source::Column(metric) if metric.values.iter().any(|v| *v < 0.0))
+        let Source::Column(metric) = &self.source else { return false };
+        metric.values.iter().any(|value| *value < 0.0)
     }
 
     /// Rejects error rows whose score is not the worst one, which would reward a crash.
     fn reject_rewarded_errors(
         &self,
         examples: &[usize],
-        lower_wins: bool,
+        lower_is_better: bool,
         has_negatives: bool,
     ) -> Result<(), String> {
         if self.table.error_rows != ErrorRows::Zero {
             return Ok(());
         }
-        let scored = select(examples, |e| self.table.errors[e] && !self.is_missing(e));
+
+        let scored_errors =
+            select(examples, |example| self.table.errors[example] && !self.is_missing(example));
         let effect = match &self.source {
-            _ if scored.is_empty() => return Ok(()),
-            Source::Column(_) if lower_wins => {
+            _ if scored_errors.is_empty() => return Ok(()),
+            Source::Column(_) if lower_is_better => {
                 "would score 0, the best value, because lower is better"
             }
             Source::Column(_) if has_negatives => {
                 "would score 0, which is better than the negative values"
             }
-            Source::Set(..) if lower_wins => "would lower the score, and lower is better",
+            Source::Set(..) if lower_is_better => "would lower the score, and lower is better",
             Source::Column(_) | Source::Set(..) => return Ok(()),
         };
+
         Err(format!(
             "the {} has no answer for {} examples ({}); they {effect} for `{}`; set `error-rows: \
              drop` or `fail`",
             self.role,
-            scored.len(),
-            self.ids(&scored),
+            scored_errors.len(),
+            self.ids(&scored_errors),
             self.name
         ))
     }
@@ -108,7 +112,9 @@ impl<'a> Scores<'a> {
         if infinite.is_empty() {
             return Ok(());
         }
-        let (count, ids) = (infinite.len(), self.ids(&infinite));
+
+        let count = infinite.len();
+        let ids = self.ids(&infinite);
         Err(format!("the {}'s `{}` is infinite for {count} examples: {ids}", self.role, self.name))
     }
 }
@@ -116,54 +122,65 @@ impl<'a> Scores<'a> {
 /// The examples that a condition uses.
 #[derive(Debug)]
 pub(crate) struct Selection {
-    pub(crate) kept: Vec<usize>,
+    pub(crate) examples: Vec<usize>,
     /// The number of examples that have the metric but are not used.
     pub(crate) left_out: usize,
 }
 
 /// Selects the usable ones of `examples`, or returns the reason the condition cannot be tested.
-/// `lower_wins` says whether lower values help to meet the condition, and `has_negative_bound`
+/// `lower_is_better` says whether lower values help to meet the condition, and `has_negative_bound`
 /// whether it expects values below 0.
 pub(crate) fn select_examples(
-    ours: &Scores<'_>,
-    theirs: Option<&Scores<'_>>,
+    candidate: &Scores<'_>,
+    baseline: Option<&Scores<'_>>,
     examples: &[usize],
-    lower_wins: bool,
+    lower_is_better: bool,
     has_negative_bound: bool,
 ) -> Result<Selection, String> {
-    let sides = || std::iter::once(ours).chain(theirs);
-    let asked = select(examples, |e| sides().any(|side| side.is_asked(e)));
+    let sides = || std::iter::once(candidate).chain(baseline);
+    let covered = select(examples, |example| sides().any(|side| side.covers(example)));
     // A baseline's crash says nothing about the candidate, and must not flatter it.
-    let is_crashed = |e| theirs.is_some_and(|side| side.table.is_crashed(e));
-    let answered = select(&asked, |e| !ours.table.dropped[e] && !is_crashed(e));
-    if let (Some(side), true) = (theirs, asked.iter().all(|e| is_crashed(*e))) {
+    let is_crashed = |example| baseline.is_some_and(|side| side.table.is_crashed(example));
+    let answered =
+        select(&covered, |example| !candidate.table.dropped[example] && !is_crashed(example));
+    if let Some(side) = baseline
+        && covered.iter().all(|example| is_crashed(*example))
+    {
         return Err(format!("the {} has no answer for any of these examples", side.role));
     }
-    let one_sided = select(&answered, |e| !sides().all(|side| side.is_asked(e)));
+
+    let one_sided = select(&answered, |example| !sides().all(|side| side.covers(example)));
     if !one_sided.is_empty() {
         return Err(format!(
             "only one of the two results has `{}` for {} examples: {}",
-            ours.name,
+            candidate.name,
             one_sided.len(),
-            ours.ids(&one_sided)
+            candidate.ids(&one_sided)
         ));
     }
-    let set_metric = match &ours.source {
+
+    let set_metric = match &candidate.source {
         Source::Set(metric, _) => Some(metric),
         Source::Column(_) => None,
     };
-    reject_excess_drops(ours.table, theirs.unwrap_or(ours).table, &asked, set_metric)?;
-    if answered.iter().any(|e| ours.table.errors[*e]) {
+    reject_excess_drops(
+        candidate.table,
+        baseline.unwrap_or(candidate).table,
+        &covered,
+        set_metric,
+    )?;
+    if answered.iter().any(|example| candidate.table.errors[*example]) {
         let has_negatives = has_negative_bound || sides().any(Scores::has_negatives);
-        ours.reject_rewarded_errors(&answered, lower_wins, has_negatives)?;
+        candidate.reject_rewarded_errors(&answered, lower_is_better, has_negatives)?;
     }
     for side in sides() {
         side.reject_infinite(&answered)?;
     }
-    let (missing, kept): (Vec<usize>, Vec<usize>) =
-        answered.iter().partition(|e| sides().any(|side| side.is_missing(**e)));
-    reject_missing(ours, &missing, answered.len())?;
-    Ok(Selection { left_out: asked.len() - kept.len(), kept })
+
+    let (missing, usable): (Vec<usize>, Vec<usize>) =
+        answered.iter().partition(|example| sides().any(|side| side.is_missing(**example)));
+    reject_missing(candidate, &missing, answered.len())?;
+    Ok(Selection { left_out: covered.len() - usable.len(), examples: usable })
 }
 
 fn reject_missing(scores: &Scores<'_>, missing: &[usize], n: usize) -> Result<(), String> {
@@ -177,6 +194,7 @@ fn reject_missing(scores: &Scores<'_>, missing: &[usize], n: usize) -> Result<()
         }
         Missing::Refuse => "; set `missing: drop <= 1%` to tolerate a few".to_owned(),
     };
+
     Err(format!(
         "`{}` is NaN or missing for {} of {n} examples ({}){remedy}",
         scores.name,
@@ -185,7 +203,7 @@ fn reject_missing(scores: &Scores<'_>, missing: &[usize], n: usize) -> Result<()
     ))
 }
 
-/// Returns the examples that satisfy `test`.
-pub(crate) fn select(examples: &[usize], test: impl Fn(usize) -> bool) -> Vec<usize> {
-    examples.iter().copied().filter(|example| test(*example)).collect()
+/// Returns the examples that satisfy `predicate`.
+pub(crate) fn select(examples: &[usize], predicate: impl Fn(usize) -> bool) -> Vec<usize> {
+    examples.iter().copied().filter(|example| predicate(*example)).collect()
 }

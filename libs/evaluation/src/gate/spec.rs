@@ -230,13 +230,19 @@ impl GateSpec {
         if self.checks.is_empty() {
             return Err(SpecError::NoChecks);
         }
+
         let gate = "gate".to_owned();
-        within(&gate, "alpha", Some(self.alpha), "between 0 and 0.5", |v| v > 0.0 && v < 0.5)?;
-        within(&gate, "the anchor's margin", self.anchor_margin, "0 or more", |v| v >= 0.0)?;
-        let resamples = Some(f64::from(self.resamples));
-        within(&gate, "resamples", resamples, "from 999 to 1,000,000", |v| {
-            (999.0..=1e6).contains(&v)
+        check_range(&gate, "alpha", Some(self.alpha), "between 0 and 0.5", |value| {
+            value > 0.0 && value < 0.5
         })?;
+        check_range(&gate, "the anchor's margin", self.anchor_margin, "0 or more", |value| {
+            value >= 0.0
+        })?;
+        let resamples = Some(f64::from(self.resamples));
+        check_range(&gate, "resamples", resamples, "from 999 to 1,000,000", |value| {
+            (999.0..=1e6).contains(&value)
+        })?;
+
         let mut names = BTreeSet::new();
         for check in &self.checks {
             if check.name.is_empty() || !names.insert(&check.name) {
@@ -253,29 +259,34 @@ impl CheckSpec {
         if self.min.is_none() && self.max.is_none() && self.margin.is_none() {
             return Err(SpecError::NoCondition(self.name.clone()));
         }
-        let place = format!("check `{}`", self.name);
-        within(&place, "alpha", self.alpha, "between 0 and 0.5", |v| v > 0.0 && v < 0.5)?;
-        within(&place, "margin", self.margin, "0 or more", |v| v >= 0.0)?;
-        within(&place, "min", self.min, "a finite number", |_| true)?;
-        let under_max = |v: f64| self.min.is_none_or(|min| min <= v);
-        within(&place, "max", self.max, "finite and at least min", under_max)?;
+
+        let location = format!("check `{}`", self.name);
+        check_range(&location, "alpha", self.alpha, "between 0 and 0.5", |value| {
+            value > 0.0 && value < 0.5
+        })?;
+        check_range(&location, "margin", self.margin, "0 or more", |value| value >= 0.0)?;
+        check_range(&location, "min", self.min, "a finite number", |_| true)?;
+        let is_at_least_min = |value: f64| self.min.is_none_or(|min| min <= value);
+        check_range(&location, "max", self.max, "finite and at least min", is_at_least_min)?;
         if let Stat::Quantile(q) = self.stat {
-            within(&place, "stat", Some(q), "a quantile between 0 and 1", |v| v > 0.0 && v < 1.0)?;
+            check_range(&location, "stat", Some(q), "a quantile between 0 and 1", |value| {
+                value > 0.0 && value < 1.0
+            })?;
         }
         Ok(())
     }
 }
 
-fn within(
-    place: &str,
-    what: &'static str,
+fn check_range(
+    location: &str,
+    key: &'static str,
     value: Option<f64>,
     range: &'static str,
-    holds: impl Fn(f64) -> bool,
+    is_allowed: impl Fn(f64) -> bool,
 ) -> Result<(), SpecError> {
     match value {
-        Some(value) if !(value.is_finite() && holds(value)) => {
-            Err(SpecError::Range { place: place.to_owned(), what, value, range })
+        Some(value) if !(value.is_finite() && is_allowed(value)) => {
+            Err(SpecError::Range { place: location.to_owned(), what: key, value, range })
         }
         _ => Ok(()),
     }
@@ -284,15 +295,15 @@ fn within(
 impl FromStr for Stat {
     type Err = SpecError;
     fn from_str(text: &str) -> Result<Self, SpecError> {
-        let refused = || SpecError::Stat(text.to_owned());
+        let invalid = || SpecError::Stat(text.to_owned());
         match text.trim() {
             "mean" => Ok(Self::Mean),
             "median" => Ok(Self::Quantile(0.5)),
             text => {
-                let digits = text.strip_prefix('p').ok_or_else(refused)?;
-                let percent: f64 = digits.parse().map_err(|_| refused())?;
-                let inside = percent > 0.0 && percent < 100.0;
-                if inside { Ok(Self::Quantile(percent / 100.0)) } else { Err(refused()) }
+                let digits = text.strip_prefix('p').ok_or_else(invalid)?;
+                let percent: f64 = digits.parse().map_err(|_| invalid())?;
+                let is_in_range = percent > 0.0 && percent < 100.0;
+                if is_in_range { Ok(Self::Quantile(percent / 100.0)) } else { Err(invalid()) }
             }
         }
     }
@@ -323,15 +334,15 @@ const METHODS: [(MethodName, &str); 9] = [
 impl FromStr for MethodName {
     type Err = SpecError;
     fn from_str(text: &str) -> Result<Self, SpecError> {
-        let known = METHODS.iter().find(|(_, name)| *name == text.trim());
-        known.map(|(method, _)| *method).ok_or_else(|| SpecError::Method(text.to_owned()))
+        let entry = METHODS.iter().find(|(_, name)| *name == text.trim());
+        entry.map(|(method, _)| *method).ok_or_else(|| SpecError::Method(text.to_owned()))
     }
 }
 
 impl fmt::Display for MethodName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let known = METHODS.iter().find(|(method, _)| method == self);
-        f.pad(known.expect("the table lists every method").1)
+        let entry = METHODS.iter().find(|(method, _)| method == self);
+        f.pad(entry.expect("the table lists every method").1)
     }
 }
 

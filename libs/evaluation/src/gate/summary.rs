@@ -22,11 +22,12 @@ impl DecisionRecord {
     /// most severe check comes first, so the first line explains the gate's verdict.
     pub fn summary(&self) -> String {
         let mut checks: Vec<&CheckRecord> = self.checks.iter().collect();
-        checks.sort_by_key(|check| (check.on_fail == OnFail::Warn, rank(check.verdict)));
+        checks.sort_by_key(|check| (check.on_fail == OnFail::Warn, severity_rank(check.verdict)));
+
         let is_explained = checks.first().is_some_and(|check| {
             check.on_fail == OnFail::Reject && check.verdict == Some(self.verdict)
         });
-        let cause = self.reasons.first().filter(|_| !is_explained);
+        let cause = if is_explained { None } else { self.reasons.first() };
         let cause = cause.map(|reason| first_line(reason, CAUSE_CHARS_MAX));
         let notes = self.notes.first().map(|note| {
             let note = first_line(note, NOTE_CHARS_MAX);
@@ -35,13 +36,14 @@ impl DecisionRecord {
                 count => format!("note 1 of {count}: {note}"),
             }
         });
-        let lines = cause.into_iter().chain(checks.into_iter().map(line)).chain(notes);
+
+        let lines = cause.into_iter().chain(checks.into_iter().map(check_line)).chain(notes);
         lines.map(|line| plain(&line)).collect::<Vec<_>>().join("\n")
     }
 }
 
 /// Orders verdicts, most severe first.
-pub(super) fn rank(verdict: Option<Verdict>) -> u8 {
+pub(super) fn severity_rank(verdict: Option<Verdict>) -> u8 {
     match verdict {
         Some(Verdict::Fail) => 0,
         Some(Verdict::CannotTest) => 1,
@@ -60,10 +62,11 @@ pub(super) fn slack(condition: &ConditionRecord, goal: Goal) -> f64 {
     })
 }
 
-fn line(check: &CheckRecord) -> String {
-    let Some(condition) = deciding(check) else {
+fn check_line(check: &CheckRecord) -> String {
+    let Some(condition) = deciding_condition(check) else {
         return format!("{} is skipped: there is no champion yet", check.name);
     };
+
     let is_warning = check.on_fail == OnFail::Warn && condition.verdict != Verdict::Pass;
     let warning = if is_warning { "warning: " } else { "" };
     let verb = match condition.verdict {
@@ -72,19 +75,24 @@ fn line(check: &CheckRecord) -> String {
         Verdict::Inconclusive => "is inconclusive",
         Verdict::CannotTest => "cannot be tested",
     };
-    format!("{warning}{} {verb}{}: {}", check.name, slices(check, condition), figures(condition))
+    format!(
+        "{warning}{} {verb}{}: {}",
+        check.name,
+        describe_slices(check, condition),
+        format_figures(condition)
+    )
 }
 
 /// Returns the condition that best explains a check's verdict: a comparison before an absolute
 /// bound, and the worst slice.
-fn deciding(check: &CheckRecord) -> Option<&ConditionRecord> {
+fn deciding_condition(check: &CheckRecord) -> Option<&ConditionRecord> {
     let order = |condition: &ConditionRecord| {
         let kind = match condition.kind {
             ConditionKind::Margin => 0,
             ConditionKind::AnchorMargin => 1,
             ConditionKind::Min | ConditionKind::Max => 2,
         };
-        (Some(condition.verdict) != check.verdict, rank(Some(condition.verdict)), kind)
+        (Some(condition.verdict) != check.verdict, severity_rank(Some(condition.verdict)), kind)
     };
     check.conditions.iter().min_by(|a, b| {
         order(a).cmp(&order(b)).then(slack(a, check.goal).total_cmp(&slack(b, check.goal)))
@@ -92,25 +100,32 @@ fn deciding(check: &CheckRecord) -> Option<&ConditionRecord> {
 }
 
 /// Says how many slices share the verdict of the `shown` condition, and which one that is.
-fn slices(check: &CheckRecord, shown: &ConditionRecord) -> String {
+fn describe_slices(check: &CheckRecord, shown: &ConditionRecord) -> String {
     let Some(slice) = &shown.slice else { return String::new() };
-    let count = |verdict: Option<Verdict>| {
-        let alike = check.conditions.iter().filter(|c| verdict.is_none_or(|v| c.verdict == v));
-        alike.filter_map(|c| c.slice.as_deref()).collect::<BTreeSet<_>>().len()
+    let count_slices = |verdict: Option<Verdict>| {
+        let matching = check
+            .conditions
+            .iter()
+            .filter(|condition| verdict.is_none_or(|expected| condition.verdict == expected));
+        matching.filter_map(|condition| condition.slice.as_deref()).collect::<BTreeSet<_>>().len()
     };
+
     let slice = shorten(slice, SLICE_CHARS_MAX);
-    let which = if shown.estimate.is_some() { "worst" } else { "such as" };
-    match count(Some(shown.verdict)) {
+    let qualifier = if shown.estimate.is_some() { "worst" } else { "such as" };
+    match count_slices(Some(shown.verdict)) {
         1 => format!(" in [{slice}]"),
-        alike => format!(" in {alike} of {} slices, {which} [{slice}]", count(None)),
+        matching => {
+            format!(" in {matching} of {} slices, {qualifier} [{slice}]", count_slices(None))
+        }
     }
 }
 
-fn figures(condition: &ConditionRecord) -> String {
-    let Some(estimate) = condition.estimate.filter(|_| condition.verdict != Verdict::CannotTest)
-    else {
-        return first_line(&condition.reason, CAUSE_CHARS_MAX);
+fn format_figures(condition: &ConditionRecord) -> String {
+    let estimate = match condition.estimate {
+        Some(estimate) if condition.verdict != Verdict::CannotTest => estimate,
+        _ => return first_line(&condition.reason, CAUSE_CHARS_MAX),
     };
+
     let interval = format::interval(condition).unwrap_or_else(|| "no interval".to_owned());
     let against = format::baseline(condition.kind);
     let against = against.map(|model| format!(" against the {model}")).unwrap_or_default();

@@ -8,44 +8,49 @@ use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, SET_STAT};
 use super::spec::{Goal, OnFail};
 use super::verdict::Verdict;
+use crate::results::replace_control_chars;
 
 /// Returns the human-readable reason for a condition's verdict.
 pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
-    let share = record.is_share;
+    let is_share = record.is_share;
     let is_difference = format::baseline(record.kind).is_some();
     let figures = format!(
         "{} is {} ({})",
         if is_difference { "the difference" } else { "the value" },
-        record.estimate.map_or_else(|| "unknown".to_owned(), |n| format::estimate(n, record)),
+        record
+            .estimate
+            .map_or_else(|| "unknown".to_owned(), |estimate| format::estimate(estimate, record)),
         interval(record)
     );
-    let other = format::baseline(record.kind).unwrap_or_default();
+
+    let baseline = format::baseline(record.kind).unwrap_or_default();
     let bound = if is_difference {
-        format::size(record.bound, share)
+        format::size(record.bound, is_share)
     } else {
-        format::value(record.bound, share)
+        format::value(record.bound, is_share)
     };
     let worse = if goal == Goal::Max { "lower" } else { "higher" };
+
     let meaning = match (record.verdict, record.kind) {
         (Verdict::Pass, ConditionKind::Min) => format!("at least {bound}"),
         (Verdict::Pass, ConditionKind::Max) => format!("at most {bound}"),
         (Verdict::Fail, ConditionKind::Min) => format!("significantly below {bound}"),
         (Verdict::Fail, ConditionKind::Max) => format!("significantly above {bound}"),
-        (Verdict::Pass, _) if record.bound == 0.0 => format!("better than the {other}"),
+        (Verdict::Pass, _) if record.bound == 0.0 => format!("better than the {baseline}"),
         (Verdict::Pass, _) => {
-            format!("not {worse} than the {other} by the margin of {bound}")
+            format!("not {worse} than the {baseline} by the margin of {bound}")
         }
-        (Verdict::Fail, _) if record.bound == 0.0 => format!("worse than the {other}"),
+        (Verdict::Fail, _) if record.bound == 0.0 => format!("worse than the {baseline}"),
         (Verdict::Fail, _) => {
-            format!("{worse} than the {other} by more than the margin of {bound}")
+            format!("{worse} than the {baseline} by more than the margin of {bound}")
         }
         (Verdict::Inconclusive | Verdict::CannotTest, _) => {
-            let what = if is_difference { "the margin of " } else { "the bound of " };
-            let needed = match record.examples_needed.map(|all| all.saturating_sub(record.n)) {
+            let bound_kind = if is_difference { "the margin of " } else { "the bound of " };
+            let needed = match record.examples_needed.map(|total| total.saturating_sub(record.n)) {
                 None | Some(0) => String::new(),
-                Some(more) => format!("; about {more} more examples are needed"),
+                Some(additional) => format!("; about {additional} more examples are needed"),
             };
-            format!("cannot determine whether {what}{bound} is met{needed}")
+            format!("cannot determine whether {bound_kind}{bound} is met{needed}")
         }
     };
     format!("{figures}: {meaning}")
@@ -65,17 +70,19 @@ impl DecisionRecord {
     pub fn render_text(&self) -> String {
         let mut out = String::new();
         // Writing to a string cannot fail.
-        let _ = writeln!(out, "gate: {}  {}", self.verdict, plain(&self.models()));
+        let _ = writeln!(out, "gate: {}  {}", self.verdict, plain(&self.models_headline()));
         let notes = self.all_notes().into_iter().map(|note| format!("note: {note}"));
         for text in self.distinct_reasons().into_iter().map(str::to_owned).chain(notes) {
             let _ = writeln!(out, "  {}", text.replace('\n', "\n    "));
         }
+
         for check in &self.checks {
             self.write_check_lines(&mut out, check);
         }
         if let Some(changes) = self.main_changes() {
             let _ = writeln!(out, "{}; `runyard gate diff` lists them", plain(&changes.sentence()));
         }
+
         if self.set_uses > 0 {
             let times = match self.set_uses {
                 1 => "once".to_owned(),
@@ -86,21 +93,26 @@ impl DecisionRecord {
                 "this evaluation set has been used {times} before; reuse makes results optimistic"
             );
         }
+
         replace_control_chars(&out)
     }
 
     fn write_check_lines(&self, out: &mut String, check: &CheckRecord) {
         let verdict =
             check.verdict.map_or_else(|| "skipped".to_owned(), |verdict| verdict.to_string());
-        let warns = if check.on_fail == OnFail::Warn { ", warn-only" } else { "" };
+        let warn_suffix = if check.on_fail == OnFail::Warn { ", warn-only" } else { "" };
         let stat =
             if check.stat == SET_STAT { String::new() } else { format!("{} of ", check.stat) };
-        let _ = writeln!(out, "{}  {stat}{}{warns}: {verdict}", check.name, plain(&check.metric));
+        let _ =
+            writeln!(out, "{}  {stat}{}{warn_suffix}: {verdict}", check.name, plain(&check.metric));
+
         for condition in &check.conditions {
             let slice = condition.slice.as_ref().map(|slice| format!(" [{}]", plain(slice)));
             let anchor = if condition.kind == ConditionKind::AnchorMargin { "anchor " } else { "" };
-            let (bound, slice) = (format::bound(condition), slice.unwrap_or_default());
+            let slice = slice.unwrap_or_default();
+            let bound = format::bound(condition);
             let _ = writeln!(out, "  {anchor}{bound}{slice}: {}", condition.verdict);
+
             if let Some(figures) = figures(condition) {
                 let _ = writeln!(out, "    {}", figures.join("\n    "));
             } else if !self.reasons.iter().any(|reason| reason.ends_with(&condition.reason)) {
@@ -112,30 +124,27 @@ impl DecisionRecord {
 
 /// Returns the lines with a condition's statistics; `None` if it has none.
 fn figures(condition: &ConditionRecord) -> Option<Vec<String>> {
-    let share = condition.is_share;
-    let candidate = format::value(condition.candidate?, share);
-    let (estimate, interval) = (condition.estimate?, interval(condition));
+    let is_share = condition.is_share;
+    let candidate = format::value(condition.candidate?, is_share);
+    let estimate = condition.estimate?;
+    let interval = interval(condition);
+
     let comparison = format::baseline(condition.kind).zip(condition.champion);
     let values = match comparison {
-        Some((other, value)) => format!(
-            "{other} {}  candidate {candidate}  difference {}  {interval}",
-            format::value(value, share),
-            format::difference(estimate, share),
+        Some((baseline, value)) => format!(
+            "{baseline} {}  candidate {candidate}  difference {}  {interval}",
+            format::value(value, is_share),
+            format::difference(estimate, is_share),
         ),
         None => format!("candidate {candidate}  {interval}"),
     };
+
     let evidence = Some(format_evidence(condition)).filter(|line| !line.is_empty());
     let detectable = condition.detectable.map(|size| {
-        let what = if comparison.is_some() { "difference" } else { "distance to the bound" };
-        format!("smallest detectable {what}: {} (power 80 %)", format::size(size, share))
+        let quantity = if comparison.is_some() { "difference" } else { "distance to the bound" };
+        format!("smallest detectable {quantity}: {} (power 80 %)", format::size(size, is_share))
     });
     Some([values].into_iter().chain(evidence).chain(detectable).collect())
-}
-
-/// Replaces control characters other than newline, so that user-supplied names and IDs cannot
-/// inject terminal escape sequences.
-pub(crate) fn replace_control_chars(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() && c != '\n' { '\u{fffd}' } else { c }).collect()
 }
 
 /// Formats a condition's example counts, interval method and test.
@@ -150,15 +159,18 @@ fn format_evidence(condition: &ConditionRecord) -> String {
     if condition.left_out > 0 {
         parts.push(format!("{} excluded", condition.left_out));
     }
-    if let Some([ours, theirs]) = condition.discordant {
-        let other = format::baseline(condition.kind).unwrap_or_default();
-        parts.push(format!("only candidate correct {ours}, only {other} correct {theirs}"));
+
+    if let Some([only_candidate, only_baseline]) = condition.discordant {
+        let baseline = format::baseline(condition.kind).unwrap_or_default();
+        parts.push(format!(
+            "only candidate correct {only_candidate}, only {baseline} correct {only_baseline}"
+        ));
     }
     if let Some(method) = &condition.method {
         parts.push(format!("interval {method}"));
     }
     if let Some(test) = &condition.test {
-        parts.push(format!("{} {}", test.name, format::p(test.p)));
+        parts.push(format!("{} {}", test.name, format::p_value(test.p)));
     }
     parts.join(", ")
 }

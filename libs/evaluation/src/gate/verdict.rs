@@ -22,13 +22,13 @@ pub enum Verdict {
 impl Verdict {
     /// Combines verdicts that must all pass by returning the most severe one.
     pub fn all(verdicts: impl IntoIterator<Item = Verdict>) -> Verdict {
-        let gravity = |verdict: &Verdict| match verdict {
+        let severity = |verdict: &Verdict| match verdict {
             Self::Pass => 0,
             Self::Inconclusive => 1,
             Self::CannotTest => 2,
             Self::Fail => 3,
         };
-        verdicts.into_iter().max_by_key(gravity).unwrap_or(Self::CannotTest)
+        verdicts.into_iter().max_by_key(severity).unwrap_or(Self::CannotTest)
     }
 }
 

@@ -8,7 +8,7 @@ use super::diff_slices::SliceChange;
 use super::format;
 use super::record::{CheckRecord, ConditionKind, DecisionRecord};
 use super::spec::{Goal, OnFail};
-use super::summary::rank;
+use super::summary::severity_rank;
 
 impl DecisionRecord {
     /// Returns the checks, those with the most severe verdict first, and among equals those that
@@ -22,13 +22,14 @@ impl DecisionRecord {
     /// Returns the changes of the most important check that has any.
     pub(super) fn main_changes(&self) -> Option<&ScoreChanges> {
         let scores = &self.changes.as_ref()?.scores;
-        let of = |check: &CheckRecord| scores.iter().find(|s| s.checks.contains(&check.name));
-        let changes = self.checks_by_importance().into_iter().find_map(of)?;
+        let changes_of =
+            |check: &CheckRecord| scores.iter().find(|score| score.checks.contains(&check.name));
+        let changes = self.checks_by_importance().into_iter().find_map(changes_of)?;
         (changes.counts.worse + changes.counts.better > 0).then_some(changes)
     }
 
     /// Names the candidate and the models that it was compared with.
-    pub(super) fn models(&self) -> String {
+    pub(super) fn models_headline(&self) -> String {
         let champion = match (&self.champion, &self.champion_broken) {
             (Some(champion), _) => format!(" against {}", champion.label),
             (None, Some(_)) => " (the champion could not be evaluated)".to_owned(),
@@ -57,8 +58,9 @@ impl DecisionRecord {
 }
 
 fn importance(check: &CheckRecord) -> (bool, u8, bool) {
-    let compares = check.conditions.iter().any(|condition| condition.kind == ConditionKind::Margin);
-    (check.on_fail == OnFail::Warn, rank(check.verdict), !compares)
+    let compares_models =
+        check.conditions.iter().any(|condition| condition.kind == ConditionKind::Margin);
+    (check.on_fail == OnFail::Warn, severity_rank(check.verdict), !compares_models)
 }
 
 impl ChangeCounts {
@@ -72,10 +74,9 @@ impl ChangeCounts {
         if goal == Goal::Min {
             remarks.push("lower is better".to_owned());
         }
-        let remarks = match remarks.is_empty() {
-            true => String::new(),
-            false => format!(" ({})", remarks.join("; ")),
-        };
+        let remarks =
+            if remarks.is_empty() { String::new() } else { format!(" ({})", remarks.join("; ")) };
+
         let Self { worse, better, same, left_out } = *self;
         let examples = if worse == 1 { "example" } else { "examples" };
         let left_out = if left_out > 0 { format!(", {left_out} left out") } else { String::new() };

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use runyard_types::SetMetric;
 
-use super::columns::{Usage, mark_errors, usage};
+use super::columns::{ColumnUsage, mark_errors, usage};
 use super::derive::{Derived, derive, mean};
 use super::error::{ResultsError, format_first_five_ids};
 use super::join::join;
@@ -14,7 +14,7 @@ use super::lookup::alias;
 use super::merge::merge;
 use super::options::{ErrorRows, ResultsOptions};
 use super::raw::RawTable;
-use super::roles::{Mapping, Role};
+use super::roles::{Role, RoleMapping};
 use super::rows::{Column, RowRef, Rows};
 use super::table::{Metric, Origin, Table, TableNotes};
 use super::{attributes, lm_eval, slices};
@@ -27,55 +27,64 @@ pub(crate) fn aggregate(
     options: &ResultsOptions,
 ) -> Result<Table, ResultsError> {
     let mut notes = TableNotes::default();
-    let mapping = Mapping::of(options, &tables)?;
+    let mapping = RoleMapping::of(options, &tables)?;
     let (mut rows, mut ids) = merge(tables, &mapping, &mut notes)?;
+
     let warnings = &mut notes.warnings;
     mark_errors(&mut rows, mapping.has(Role::Error), warnings);
-    let usages: Vec<Usage> = rows.columns.iter().map(|c| usage(&rows, c, warnings)).collect();
-    let is_measured: Vec<bool> = rows.columns.iter().zip(&usages).map(is_measured).collect();
+    let usages: Vec<ColumnUsage> =
+        rows.columns.iter().map(|column| usage(&rows, column, warnings)).collect();
+    let is_measured: Vec<bool> = rows
+        .columns
+        .iter()
+        .zip(&usages)
+        .map(|(column, usage)| is_measured(column, *usage))
+        .collect();
     join(&mut rows, &ids, &is_measured, warnings)?;
     let weights = attributes::weights(&mut rows, &mut ids, warnings)?;
     let (errors, dropped) = flag_errors(&rows, &ids, options.error_rows, &mut notes)?;
 
-    let (mut metrics, mut probabilities) = (BTreeMap::new(), Vec::new());
+    let mut metrics = BTreeMap::new();
+    let mut probabilities = Vec::new();
     let mut slice_columns = BTreeMap::new();
     for (index, (column, usage)) in rows.columns.iter().zip(usages).enumerate() {
-        if let Usage::Metric { .. } = usage {
-            metrics.insert(column.name.clone(), metric(&rows, column, options.error_rows));
+        if let ColumnUsage::Metric { .. } = usage {
+            metrics.insert(column.name.clone(), column_metric(&rows, column, options.error_rows));
         }
-        let ignored = match usage {
-            Usage::Text | Usage::Metric { has_text: true } => match slices::count(&rows, column) {
-                Ok(values) => {
-                    slice_columns.insert(column.name.clone(), (index, values));
-                    None
+
+        let ignore_reason = match usage {
+            ColumnUsage::Text | ColumnUsage::Metric { has_text: true } => {
+                match slices::count(&rows, column) {
+                    Ok(value_count) => {
+                        slice_columns.insert(column.name.clone(), (index, value_count));
+                        None
+                    }
+                    Err(reason) => (usage == ColumnUsage::Text).then_some(reason),
                 }
-                Err(reason) => (usage == Usage::Text).then_some(reason),
-            },
-            Usage::Ignored(reason) => Some(reason),
-            Usage::Probability => {
+            }
+            ColumnUsage::Ignored(reason) => Some(reason),
+            ColumnUsage::Probability => {
                 probabilities.push(column);
                 None
             }
-            Usage::Role | Usage::Metric { .. } => None,
+            ColumnUsage::Role | ColumnUsage::Metric { .. } => None,
         };
-        notes.ignored.extend(ignored.map(|reason| (column.name.clone(), reason.to_owned())));
+        notes.ignored.extend(ignore_reason.map(|reason| (column.name.clone(), reason.to_owned())));
     }
     probabilities.sort_by_key(|column| &column.name);
+
     let truth = rows.role(Role::Truth);
-    let kind = LabelKind::of(rows.order.iter().filter_map(|at| truth?.get(*at)));
+    let kind = LabelKind::of(rows.order.iter().filter_map(|row_ref| truth?.get(*row_ref)));
     let targets = attributes::targets(&rows, &ids, kind, &mut notes.warnings)?;
     let clusters = attributes::clusters(&rows, &ids, &mut notes.warnings)?;
-    let derived = derive(
-        &rows,
-        (kind, &probabilities),
-        options.error_rows,
-        &mut metrics,
-        &mut notes.warnings,
-    );
-    notes.warnings.extend(hiding_warnings(&metrics, &derived));
+    let derived =
+        derive(&rows, kind, &probabilities, options.error_rows, &mut metrics, &mut notes.warnings);
+
+    notes.warnings.extend(shadowing_warnings(&metrics, &derived));
     notes.warnings.extend(coverage_warnings(&rows, &metrics));
     count_repeats(&rows, &mut notes);
-    condense(&mut notes.warnings);
+    dedup_and_truncate(&mut notes.warnings);
+
     Ok(Table {
         ids,
         metrics,
@@ -95,8 +104,9 @@ pub(crate) fn aggregate(
     })
 }
 
-fn is_measured((column, usage): (&Column, &Usage)) -> bool {
-    matches!(usage, Usage::Metric { .. } | Usage::Probability)
+/// Returns whether a column holds a metric or a model's output.
+fn is_measured(column: &Column, usage: ColumnUsage) -> bool {
+    matches!(usage, ColumnUsage::Metric { .. } | ColumnUsage::Probability)
         || matches!(column.role, Some(Role::Prediction | Role::Score))
 }
 
@@ -107,41 +117,49 @@ fn flag_errors(
     policy: ErrorRows,
     notes: &mut TableNotes,
 ) -> Result<(Vec<bool>, Vec<bool>), ResultsError> {
-    let has_error = |members: &[RowRef]| members.iter().any(|at| rows.is_error(*at));
-    let errors: Vec<bool> = rows.examples().map(|e| has_error(rows.of_example(e))).collect();
-    notes.error_rows = rows.order.iter().filter(|at| rows.is_error(**at)).count();
+    let has_error = |row_refs: &[RowRef]| row_refs.iter().any(|row_ref| rows.is_error(*row_ref));
+    let errors: Vec<bool> =
+        rows.examples().map(|example| has_error(rows.example_rows(example))).collect();
+    notes.error_rows = rows.order.iter().filter(|row_ref| rows.is_error(**row_ref)).count();
     if policy == ErrorRows::Fail && notes.error_rows > 0 {
         let ids = ids.iter().zip(&errors).filter(|(_, error)| **error).map(|(id, _)| id);
         let ids = format_first_five_ids(ids);
         return Err(ResultsError::ErrorRows { count: notes.error_rows, ids });
     }
+
     let is_dropped = |example| {
-        policy == ErrorRows::Drop && rows.answers(example).all(|a| has_error(rows.of_answer(a)))
+        policy == ErrorRows::Drop
+            && rows.answers(example).all(|answer| has_error(rows.answer_rows(answer)))
     };
     Ok((errors, rows.examples().map(is_dropped).collect()))
 }
 
 /// Averages a numeric column per example.
-fn metric(rows: &Rows, column: &Column, policy: ErrorRows) -> Metric {
+fn column_metric(rows: &Rows, column: &Column, policy: ErrorRows) -> Metric {
     // 0 is the best log-likelihood.
-    let of_error = if lm_eval::is_log_likelihood(&column.name) { f64::NAN } else { 0.0 };
-    let sources = |example| rows.answers(example).filter_map(|answer| rows.source(column, answer));
-    let of_example = |example| {
-        mean(sources(example).filter_map(|(cell, is_error)| match is_error {
-            true => (policy != ErrorRows::Drop).then_some(of_error),
-            false => Some(cell.value().unwrap_or(f64::NAN)),
+    let error_score = if lm_eval::is_log_likelihood(&column.name) { f64::NAN } else { 0.0 };
+    let sources =
+        |example| rows.answers(example).filter_map(|answer| rows.answer_cell(column, answer));
+    let example_mean = |example| {
+        mean(sources(example).filter_map(|(cell, is_error)| {
+            if is_error {
+                (policy != ErrorRows::Drop).then_some(error_score)
+            } else {
+                Some(cell.value().unwrap_or(f64::NAN))
+            }
         }))
     };
-    let unasked = rows.examples().map(|example| sources(example).next().is_none());
-    Metric::new(rows.examples().map(of_example).collect(), Origin::Column, unasked.collect())
+
+    let uncovered = rows.examples().map(|example| sources(example).next().is_none());
+    Metric::new(rows.examples().map(example_mean).collect(), Origin::Column, uncovered.collect())
 }
 
 /// Names the columns, such as `accuracy` or `f1`, that a check finds instead of a computed metric.
-fn hiding_warnings(metrics: &BTreeMap<String, Metric>, derived: &Derived) -> Vec<String> {
-    let hides = |(name, own): &(&String, &Metric)| match alias(name) {
-        Some(other) => metrics
-            .get(other)
-            .is_some_and(|other| other.origin == Origin::Predictions && own.differs_from(other)),
+fn shadowing_warnings(metrics: &BTreeMap<String, Metric>, derived: &Derived) -> Vec<String> {
+    let shadows = |(name, metric): &(&String, &Metric)| match alias(name) {
+        Some(derived_name) => metrics.get(derived_name).is_some_and(|derived_metric| {
+            derived_metric.origin == Origin::Predictions && metric.differs_from(derived_metric)
+        }),
         None => SetMetric::parse(name).is_some() && derived.predictions.is_ok(),
     };
     let warning = |(name, _)| {
@@ -150,55 +168,61 @@ fn hiding_warnings(metrics: &BTreeMap<String, Metric>, derived: &Derived) -> Vec
              predictions give; rename the column to use that one"
         )
     };
-    metrics.iter().filter(hides).map(warning).collect()
+    metrics.iter().filter(shadows).map(warning).collect()
 }
 
 /// Says which files each metric leaves out, and which files have no metric.
 fn coverage_warnings(rows: &Rows, metrics: &BTreeMap<String, Metric>) -> Vec<String> {
     let mut by_coverage: BTreeMap<&[bool], Vec<String>> = BTreeMap::new();
-    for (name, metric) in metrics.iter().filter(|(_, metric)| !metric.unasked.is_empty()) {
-        by_coverage.entry(&metric.unasked).or_default().push(format!("`{name}`"));
+    for (name, metric) in metrics.iter().filter(|(_, metric)| !metric.uncovered.is_empty()) {
+        by_coverage.entry(&metric.uncovered).or_default().push(format!("`{name}`"));
     }
-    let warning = |(unasked, names): (&[bool], Vec<String>)| {
-        let left_out = || rows.examples().filter(|example| unasked[*example]);
+
+    let warning = |(uncovered, names): (&[bool], Vec<String>)| {
+        let left_out = || rows.examples().filter(|example| uncovered[*example]);
         format!(
             "{} of {} examples are left out of {}, because there is no such column in {}",
             left_out().count(),
-            unasked.len(),
+            uncovered.len(),
             format_first_five_ids(names),
-            rows.file_names(left_out().flat_map(|example| rows.of_example(example)))
+            rows.file_names(left_out().flat_map(|example| rows.example_rows(example)))
         )
     };
     let mut warnings: Vec<String> = by_coverage.into_iter().map(warning).collect();
-    let is_empty = |at: &RowRef| rows.file(*at).is_bare && !rows.is_error(*at);
-    let examples = rows.examples().map(|example| rows.of_example(example));
-    let empty: Vec<&[RowRef]> = examples.filter(|members| members.iter().all(is_empty)).collect();
-    if !empty.is_empty() && !metrics.is_empty() {
+
+    let is_empty =
+        |row_ref: &RowRef| rows.file(*row_ref).has_no_metrics && !rows.is_error(*row_ref);
+    let examples = rows.examples().map(|example| rows.example_rows(example));
+    let empty_examples: Vec<&[RowRef]> =
+        examples.filter(|row_refs| row_refs.iter().all(is_empty)).collect();
+    if !empty_examples.is_empty() && !metrics.is_empty() {
         warnings.push(format!(
             "there is no metric or prediction in {}, so {} examples have missing values",
-            rows.file_names(empty.iter().copied().flatten()),
-            empty.len()
+            rows.file_names(empty_examples.iter().copied().flatten()),
+            empty_examples.len()
         ));
     }
     warnings
 }
 
 fn count_repeats(rows: &Rows, notes: &mut TableNotes) {
-    notes.rows_per_example_max = rows.examples().map(|e| rows.answers(e).len()).max().unwrap_or(0);
+    notes.rows_per_example_max =
+        rows.examples().map(|example| rows.answers(example).len()).max().unwrap_or(0);
+
     let cells = rows.role(Role::Seed).into_iter().flat_map(Column::cells).map(|(_, cell)| cell);
-    let stated = cells.filter(|cell| LabelKind::Numbers.is_stated(*cell));
+    let seed_cells = cells.filter(|cell| LabelKind::Numbers.has_label(*cell));
     // Inserting one by one needs no list of all cells.
     let mut seeds = BTreeSet::new();
-    seeds.extend(stated.map(number_label));
+    seeds.extend(seed_cells.map(number_label));
     notes.seeds = seeds.into_iter().map(String::from).collect();
 }
 
 /// Removes the repeats that shards cause, and limits the number of warnings.
-fn condense(warnings: &mut Vec<String>) {
+fn dedup_and_truncate(warnings: &mut Vec<String>) {
     let mut seen = BTreeSet::new();
     warnings.retain(|warning| seen.insert(warning.clone()));
-    if let Some(more @ 1..) = warnings.len().checked_sub(WARNINGS_MAX) {
+    if let Some(omitted @ 1..) = warnings.len().checked_sub(WARNINGS_MAX) {
         warnings.truncate(WARNINGS_MAX);
-        warnings.push(format!("{more} more warnings are not shown"));
+        warnings.push(format!("{omitted} more warnings are not shown"));
     }
 }

@@ -11,7 +11,7 @@ use super::roles::Role;
 use super::rows::Rows;
 
 fn has_error(rows: &Rows, example: usize) -> bool {
-    rows.of_example(example).iter().any(|at| rows.is_error(*at))
+    rows.example_rows(example).iter().any(|row_ref| rows.is_error(*row_ref))
 }
 
 /// Removes the examples of weight 0. Returns the other weights, or `None` if they are all equal.
@@ -21,11 +21,13 @@ pub(super) fn weights(
     warnings: &mut Vec<String>,
 ) -> Result<Option<Vec<f64>>, ResultsError> {
     let Some(column) = rows.role(Role::Weight) else { return Ok(None) };
+
     let read =
         |cell: Cell<'_>| (!cell.is_blank()).then(|| cell.value().unwrap_or(f64::NAN).to_bits());
     let mut weights = Vec::with_capacity(ids.len());
     for (example, id) in ids.iter().enumerate() {
-        let weight = rows.constant(column, (example, id), read)?.map_or(f64::NAN, f64::from_bits);
+        let weight =
+            rows.constant_value(column, example, id, read)?.map_or(f64::NAN, f64::from_bits);
         let is_valid = weight.is_finite() && weight >= 0.0;
         let is_unknown = weight.is_nan() && has_error(rows, example);
         if !is_valid && !is_unknown {
@@ -33,26 +35,32 @@ pub(super) fn weights(
         }
         weights.push(weight);
     }
-    let unknown = weights.iter().filter(|weight| weight.is_nan()).count();
-    if unknown > 0 {
+
+    let unknown_count = weights.iter().filter(|weight| weight.is_nan()).count();
+    if unknown_count > 0 {
         let largest = weights.iter().copied().fold(0.0, f64::max);
         let largest = if largest > 0.0 { largest } else { 1.0 };
         weights.iter_mut().filter(|weight| weight.is_nan()).for_each(|weight| *weight = largest);
         warnings.push(format!(
-            "{unknown} examples with an error row have no weight, and get the largest ({largest}); \
-             write the weight in error rows too"
+            "{unknown_count} examples with an error row have no weight, and get the largest \
+             ({largest}); write the weight in error rows too"
         ));
     }
+
     if weights.contains(&0.0) {
         let keep: Vec<bool> = weights.iter().map(|weight| *weight > 0.0).collect();
         let left_out = || ids.iter().zip(&keep).filter(|(_, keep)| !**keep).map(|(id, _)| id);
-        let (count, first) = (left_out().count(), format_first_five_ids(left_out()));
-        warnings.push(format!("{count} examples have the weight 0, and are left out ({first})"));
+        let count = left_out().count();
+        let first_ids = format_first_five_ids(left_out());
+        warnings
+            .push(format!("{count} examples have the weight 0, and are left out ({first_ids})"));
+
         rows.retain(&keep);
         let mut keep = keep.into_iter();
         ids.retain(|_| keep.next() == Some(true));
         weights.retain(|weight| *weight > 0.0);
     }
+
     let first = *weights.first().ok_or(ResultsError::NoWeight)?;
     Ok(weights.iter().any(|weight| *weight != first).then_some(weights))
 }
@@ -70,21 +78,23 @@ pub(super) fn targets(
         (None, Some(truth)) => (truth, kind),
         (None, None) => return Ok(None),
     };
+
     let mut targets = RawColumn::default();
-    let read = |cell| kind.label(cell).filter(|_| kind.is_stated(cell));
+    let read = |cell| if kind.has_label(cell) { kind.label(cell) } else { None };
     for (example, id) in ids.iter().enumerate() {
-        match rows.constant(column, (example, id), read)? {
+        match rows.constant_value(column, example, id, read)? {
             None if has_error(rows, example) => targets.push(Cell::null()),
             target => targets.push(Cell::new(CellKind::Text, &target.unwrap_or_default())),
         }
     }
+
     let is_ambiguous =
-        |cell: Cell<'_>| kind.is_stated(cell) && cell.number().is_some_and(f64::is_nan);
-    if let Some((at, _)) = column.cells().find(|(_, cell)| is_ambiguous(*cell)) {
+        |cell: Cell<'_>| kind.has_label(cell) && cell.number().is_some_and(f64::is_nan);
+    if let Some((row_ref, _)) = column.cells().find(|(_, cell)| is_ambiguous(*cell)) {
         warnings.push(format!(
             "`{}`: {} is read as a class; leave the cell empty if the value is missing",
             column.name,
-            rows.quote(column, at)
+            rows.quote(column, row_ref)
         ));
     }
     Ok(Some(targets))
@@ -97,18 +107,21 @@ pub(super) fn clusters(
     warnings: &mut Vec<String>,
 ) -> Result<Option<Vec<u32>>, ResultsError> {
     let Some(column) = rows.role(Role::Cluster) else { return Ok(None) };
-    let read = |cell| LabelKind::Numbers.is_stated(cell).then(|| number_label(cell));
+
+    let read = |cell| LabelKind::Numbers.has_label(cell).then(|| number_label(cell));
     let mut numbers: BTreeMap<Cow<'_, str>, u32> = BTreeMap::new();
-    let (mut clusters, mut alone) = (Vec::with_capacity(ids.len()), 0);
+    let mut clusters = Vec::with_capacity(ids.len());
+    let mut singletons = 0;
     for (example, id) in ids.iter().enumerate() {
-        let next = numbers.len() as u32 + alone;
-        let name = rows.constant(column, (example, id), read)?;
-        alone += u32::from(name.is_none());
-        clusters.push(name.map_or(next, |name| *numbers.entry(name).or_insert(next)));
+        let next_number = numbers.len() as u32 + singletons;
+        let name = rows.constant_value(column, example, id, read)?;
+        singletons += u32::from(name.is_none());
+        clusters.push(name.map_or(next_number, |name| *numbers.entry(name).or_insert(next_number)));
     }
-    if alone > 0 {
+
+    if singletons > 0 {
         warnings.push(format!(
-            "`{}` is empty or NA for {alone} examples; each is a cluster of its own",
+            "`{}` is empty or NA for {singletons} examples; each is a cluster of its own",
             column.name
         ));
     }

@@ -48,13 +48,13 @@ impl<'a> Cell<'a> {
             CellKind::Number => text.parse().ok(),
             CellKind::Nested => None,
             // JSON has no NaN, so Python libraries write it as a string.
-            CellKind::Text => not_finite(text),
+            CellKind::Text => parse_non_finite(text),
             CellKind::Untyped if text.is_empty() => Some(f64::NAN),
             CellKind::Untyped => match text {
                 "True" | "true" | "TRUE" => Some(1.0),
                 "False" | "false" | "FALSE" => Some(0.0),
                 "NA" | "N/A" | "n/a" | "#N/A" | "<NA>" | "null" | "NULL" | "None" => Some(f64::NAN),
-                _ => not_finite(text).or_else(|| text.parse().ok()),
+                _ => parse_non_finite(text).or_else(|| text.parse().ok()),
             },
         }
     }
@@ -80,7 +80,7 @@ impl<'a> Cell<'a> {
 }
 
 /// Parses the common spellings of NaN and infinity, which JSON cannot represent as numbers.
-pub(crate) fn not_finite(text: &str) -> Option<f64> {
+pub(crate) fn parse_non_finite(text: &str) -> Option<f64> {
     match text {
         "NaN" | "nan" | "NAN" => Some(f64::NAN),
         "Infinity" | "+Infinity" | "inf" | "Inf" | "+inf" => Some(f64::INFINITY),

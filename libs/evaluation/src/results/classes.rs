@@ -21,10 +21,10 @@ pub(super) struct ClassIndex(BTreeMap<String, u32>);
 
 impl ClassIndex {
     pub(super) fn number(&mut self, class: &str) -> u32 {
-        let next = self.0.len() as u32;
+        let next_number = self.0.len() as u32;
         self.0.get(class).copied().unwrap_or_else(|| {
-            self.0.insert(class.to_owned(), next);
-            next
+            self.0.insert(class.to_owned(), next_number);
+            next_number
         })
     }
 
@@ -44,6 +44,7 @@ impl ClassIndex {
         for (rank, number) in (0..).zip(self.0.values()) {
             ranks[*number as usize] = rank;
         }
+
         for labels in predictions.truth.iter_mut().chain(&mut predictions.predicted) {
             labels.renumber(&ranks);
         }
@@ -53,7 +54,9 @@ impl ClassIndex {
     }
 
     fn read(&mut self, kind: LabelKind, cells: &[Cell<'_>]) -> Labels {
-        let (mut labels, mut names, mut numbers) = (Labels::default(), Vec::new(), Vec::new());
+        let mut labels = Labels::default();
+        let mut names = Vec::new();
+        let mut numbers = Vec::new();
         for cell in cells {
             let is_present = kind.classes(*cell, &mut names);
             numbers.clear();
@@ -66,60 +69,73 @@ impl ClassIndex {
     }
 }
 
-pub(super) fn read_truth(work: &mut Derivation<'_>) {
-    if let LabelKind::Lists(ListKind::Indicators(length)) = work.kind {
+pub(super) fn read_truth(derivation: &mut Derivation<'_>) {
+    if let LabelKind::Lists(ListKind::Indicators(length)) = derivation.kind {
         for class in 0..length {
-            work.index.number(&class.to_string());
+            derivation.index.number(&class.to_string());
         }
     }
-    work.predictions.multi_label = matches!(work.kind, LabelKind::Lists(_));
-    work.predictions.truth = Some(work.index.read(work.kind, &work.truth));
+    derivation.predictions.multi_label = matches!(derivation.kind, LabelKind::Lists(_));
+    derivation.predictions.truth = Some(derivation.index.read(derivation.kind, &derivation.truth));
 }
 
 /// Derives `correct`. Returns the explanation if no predicted label occurs in the ground truth.
-/// With `has_own_correct`, the evaluation judged its answers itself, so spelling is not warned of.
+/// With `has_correct_column`, the evaluation judged its answers itself, so spelling is not warned
+/// of.
 pub(super) fn compare(
-    work: &mut Derivation<'_>,
+    derivation: &mut Derivation<'_>,
     cells: &[Cell<'_>],
-    has_own_correct: bool,
+    has_correct_column: bool,
 ) -> Option<String> {
-    let kind = work.kind;
-    let correct = work.truth.iter().zip(cells).map(|(truth, predicted)| {
+    let kind = derivation.kind;
+    let correct = derivation.truth.iter().zip(cells).map(|(truth, predicted)| {
         let pair = kind.label(*truth).zip(kind.label(*predicted));
         pair.map_or(f64::NAN, |(truth, predicted)| f64::from(u8::from(truth == predicted)))
     });
-    work.values.insert("correct", correct.collect());
-    let predicted = work.index.read(kind, cells);
-    let true_names = work.index.names(work.predictions.truth.as_ref()?, cells.len());
-    let predicted_names = work.index.names(&predicted, cells.len());
+    derivation.values.insert("correct", correct.collect());
+
+    let predicted = derivation.index.read(kind, cells);
+    let true_names = derivation.index.names(derivation.predictions.truth.as_ref()?, cells.len());
+    let predicted_names = derivation.index.names(&predicted, cells.len());
     let mismatch = match kind {
         LabelKind::Lists(ListKind::Indicators(length)) => {
-            let is_stated = |row: &usize| kind.is_stated(cells[*row]);
-            let mut stated = (0..cells.len()).filter(is_stated);
-            let malformed = stated.clone().find(|row| predicted.get(*row).is_none()).map(|row| {
-                let found = quote_cells([cells[row].text]);
-                format!("the targets are vectors of {length} zeros and ones, but {found} is not")
-            });
-            work.warnings.extend(malformed.clone());
-            malformed.filter(|_| stated.all(|row| predicted.get(row).is_none()))
+            let has_label = |row: &usize| kind.has_label(cells[*row]);
+            let mut labelled_rows = (0..cells.len()).filter(has_label);
+            let malformed =
+                labelled_rows.clone().find(|row| predicted.get(*row).is_none()).map(|row| {
+                    let quoted = quote_cells([cells[row].text]);
+                    format!(
+                        "the targets are vectors of {length} zeros and ones, but {quoted} is not"
+                    )
+                });
+            derivation.warnings.extend(malformed.clone());
+            if malformed.is_some() && labelled_rows.all(|row| predicted.get(row).is_none()) {
+                malformed
+            } else {
+                None
+            }
         }
         _ => {
             let mismatch = mismatch(&true_names, &predicted_names);
-            let is_quantity = work.predictions.numbers.is_some() && true_names.len() > FEW_CLASSES;
+            let is_quantity =
+                derivation.predictions.numbers.is_some() && true_names.len() > FEW_CLASSES;
             let warning =
                 mismatch.clone().or_else(|| partial_mismatch(&true_names, &predicted_names));
-            work.warnings.extend(warning.filter(|_| !has_own_correct && !is_quantity));
+            if !has_correct_column && !is_quantity {
+                derivation.warnings.extend(warning);
+            }
             mismatch
         }
     };
+
     if let LabelKind::Lists(kind @ (ListKind::Sets | ListKind::Ordered)) = kind {
-        work.warnings.extend(order_warning(kind, &work.truth, cells));
+        derivation.warnings.extend(order_warning(kind, &derivation.truth, cells));
     }
     if kind == LabelKind::Lists(ListKind::Sequences) {
         // Counting a sequence's distinct tokens as its classes would ignore their positions.
-        work.predictions.truth = None;
+        derivation.predictions.truth = None;
     } else {
-        work.predictions.predicted = Some(predicted);
+        derivation.predictions.predicted = Some(predicted);
     }
     mismatch
 }
@@ -129,8 +145,9 @@ fn mismatch(truth: &[&str], predicted: &[&str]) -> Option<String> {
         ([a], [b]) => OPPOSITES.contains(&[*a.min(b), *a.max(b)]),
         _ => false,
     };
-    let meet = predicted.iter().any(|label| truth.binary_search(label).is_ok());
-    (!meet && !are_opposites && !truth.is_empty() && !predicted.is_empty()).then(|| {
+    let share_a_label = predicted.iter().any(|label| truth.binary_search(label).is_ok());
+
+    (!share_a_label && !are_opposites && !truth.is_empty() && !predicted.is_empty()).then(|| {
         format!(
             "the predictions ({}) and the targets ({}) share no label, so `correct` and other label \
              metrics cannot be tested; write the same labels in both, or score the answers in a \
@@ -146,17 +163,20 @@ fn partial_mismatch(truth: &[&str], predicted: &[&str]) -> Option<String> {
     if truth.len() > FEW_CLASSES {
         return None;
     }
-    let unknown = || predicted.iter().copied().filter(|label| !truth.contains(label));
+
+    let unknown_labels = || predicted.iter().copied().filter(|label| !truth.contains(label));
     let is_variant = |label: &str| truth.iter().any(|class| class.eq_ignore_ascii_case(label));
-    let never_predicted = truth.iter().any(|class| predicted.binary_search(class).is_err());
-    let meet = unknown().count() < predicted.len();
-    (meet && unknown().any(|label| never_predicted || is_variant(label))).then(|| {
-        format!(
-            "some predictions ({}) are not among the targets ({}), and count as wrong",
-            quote_cells(unknown()),
-            quote_cells(truth.iter().copied())
-        )
-    })
+    let has_unpredicted_class = truth.iter().any(|class| predicted.binary_search(class).is_err());
+    let share_a_label = unknown_labels().count() < predicted.len();
+
+    (share_a_label && unknown_labels().any(|label| has_unpredicted_class || is_variant(label)))
+        .then(|| {
+            format!(
+                "some predictions ({}) are not among the targets ({}), and count as wrong",
+                quote_cells(unknown_labels()),
+                quote_cells(truth.iter().copied())
+            )
+        })
 }
 
 /// Says how lists were compared, if that decided any row.
@@ -166,6 +186,7 @@ fn order_warning(kind: ListKind, truth: &[Cell<'_>], predicted: &[Cell<'_>]) -> 
             && ListKind::Sets.label(**a) == ListKind::Sets.label(**b)
     };
     let count = truth.iter().zip(predicted).filter(is_reordered).count();
+
     let consequence = match kind {
         ListKind::Sets => {
             "right, because the targets look like sets of classes; if order matters, write a \

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::cell::{Cell, CellKind};
 use super::classes::{self, ClassIndex};
-use super::columns::Survey;
+use super::columns::CellCounts;
 use super::error::quote_cell;
 use super::labels::LabelKind;
 use super::lists::ListKind;
@@ -20,7 +20,7 @@ use super::table::{Metric, Origin};
 pub(super) struct Derived {
     pub(super) predictions: Result<Predictions, String>,
     /// The reason `correct` is absent or meaningless, if there are predictions.
-    pub(super) no_correct: Option<String>,
+    pub(super) no_correct_reason: Option<String>,
 }
 
 /// The derivation in progress. Its rows are the answers that are judged by their predictions.
@@ -34,14 +34,15 @@ pub(super) struct Derivation<'a> {
     pub(super) predictions: Predictions,
     /// The value of each derived metric in each row.
     pub(super) values: BTreeMap<&'static str, Vec<f64>>,
-    pub(super) no_correct: Option<String>,
+    pub(super) no_correct_reason: Option<String>,
     pub(super) warnings: &'a mut Vec<String>,
 }
 
 /// Adds the derived metrics to `metrics`, unless a column has the same name.
 pub(super) fn derive(
     rows: &Rows,
-    (kind, probabilities): (LabelKind, &[&Column]),
+    kind: LabelKind,
+    probabilities: &[&Column],
     policy: ErrorRows,
     metrics: &mut BTreeMap<String, Metric>,
     warnings: &mut Vec<String>,
@@ -52,12 +53,14 @@ pub(super) fn derive(
     let (Some(truth), false) = (rows.role(Role::Truth), outputs.is_empty()) else {
         let reason = "the results need the columns y_true and y_pred (or y_score, or proba_CLASS); \
                       name other columns with `columns: { y_true: NAME, y_pred: NAME }`";
-        warnings
-            .extend(outputs.first().map(|c| format!("`{}` yields no metric: {reason}", c.name)));
-        return Derived { predictions: Err(reason.to_owned()), no_correct: None };
+        warnings.extend(
+            outputs.first().map(|column| format!("`{}` yields no metric: {reason}", column.name)),
+        );
+        return Derived { predictions: Err(reason.to_owned()), no_correct_reason: None };
     };
-    let mut notes = Vec::new();
-    let mut work = Derivation {
+
+    let mut new_warnings = Vec::new();
+    let mut derivation = Derivation {
         rows,
         kind,
         answers: Vec::new(),
@@ -65,36 +68,41 @@ pub(super) fn derive(
         index: ClassIndex::default(),
         predictions: Predictions::default(),
         values: BTreeMap::new(),
-        no_correct: None,
-        warnings: &mut notes,
+        no_correct_reason: None,
+        warnings: &mut new_warnings,
     };
-    let unasked = work.select_rows(truth, &outputs, policy);
-    let mismatch = work.compare(truth, prediction, metrics.contains_key("correct"));
-    scores::derive(&mut work, score, probabilities);
+    let uncovered = derivation.select_rows(truth, &outputs, policy);
+    let mismatch = derivation.compare(truth, prediction, metrics.contains_key("correct"));
+    scores::derive(&mut derivation, score, probabilities);
 
-    let Derivation { mut predictions, values, index, no_correct, truth, .. } = work;
+    let Derivation { mut predictions, values, index, no_correct_reason, truth, .. } = derivation;
     drop(truth);
-    warnings.append(&mut notes);
+    warnings.append(&mut new_warnings);
+
     for (name, values) in values {
-        let derived = per_example(name, &values, &predictions, &unasked);
-        let Some(own) = metrics.get(name) else {
+        let derived = per_example(name, &values, &predictions, &uncovered);
+        let Some(column_metric) = metrics.get(name) else {
             metrics.insert(name.to_owned(), derived);
             continue;
         };
-        if mismatch.is_none() && own.differs_from(&derived) {
+        if mismatch.is_none() && column_metric.differs_from(&derived) {
             warnings.push(format!(
                 "the column `{name}` is used, and differs from the `{name}` that the predictions \
                  give; rename the column to use that one"
             ));
         }
     }
+
     index.sort_into(&mut predictions);
     let has_other_input = predictions.numbers.is_some() || !predictions.scores.is_empty();
     if mismatch.is_some() {
         predictions.predicted = None;
     }
-    let predictions = mismatch.clone().filter(|_| !has_other_input).map_or(Ok(predictions), Err);
-    Derived { predictions, no_correct: mismatch.or(no_correct) }
+    let predictions = match &mismatch {
+        Some(reason) if !has_other_input => Err(reason.clone()),
+        _ => Ok(predictions),
+    };
+    Derived { predictions, no_correct_reason: mismatch.or(no_correct_reason) }
 }
 
 impl<'a> Derivation<'a> {
@@ -107,40 +115,47 @@ impl<'a> Derivation<'a> {
     ) -> Vec<bool> {
         let rows = self.rows;
         let kind = self.kind;
-        let stated = |cell: &Cell<'_>| kind.is_stated(*cell);
-        let mut unasked = Vec::new();
+        let has_label = |cell: &Cell<'_>| kind.has_label(*cell);
+
+        let mut uncovered = Vec::new();
         self.predictions.starts.push(0);
         for example in rows.examples() {
-            let shared =
-                rows.of_example(example).iter().filter_map(|at| truth.get(*at)).find(stated);
-            let mut is_asked = false;
+            let example_truth = rows
+                .example_rows(example)
+                .iter()
+                .filter_map(|row_ref| truth.get(*row_ref))
+                .find(has_label);
+            let mut is_covered = false;
             // A ground truth without any output is a missing prediction.
             for columns in [outputs, &[truth]] {
-                if is_asked {
+                if is_covered {
                     break;
                 }
                 for answer in rows.answers(example) {
-                    let source = columns.iter().find_map(|column| rows.source(column, answer));
+                    let source = columns.iter().find_map(|column| rows.answer_cell(column, answer));
                     let Some((_, is_error)) = source else { continue };
-                    is_asked = true;
+                    is_covered = true;
                     if is_error && policy == ErrorRows::Drop {
                         continue;
                     }
-                    let own = rows.source(truth, answer).map(|(cell, _)| cell).filter(stated);
-                    self.truth.push(own.or(shared).unwrap_or(Cell::null()));
+
+                    let answer_truth =
+                        rows.answer_cell(truth, answer).map(|(cell, _)| cell).filter(has_label);
+                    self.truth.push(answer_truth.or(example_truth).unwrap_or(Cell::null()));
                     self.answers.push(answer as u32);
                     self.predictions.errors.push(is_error);
                 }
             }
+
             self.predictions.starts.push(self.answers.len() as u32);
-            unasked.push(!is_asked);
+            uncovered.push(!is_covered);
         }
-        unasked
+        uncovered
     }
 
     /// Returns each row's cell in a column of model output; error rows have none.
     pub(super) fn cells(&self, column: &'a Column) -> Vec<Cell<'a>> {
-        let cell = |answer: &u32| match self.rows.source(column, *answer as usize) {
+        let cell = |answer: &u32| match self.rows.answer_cell(column, *answer as usize) {
             Some((cell, false)) => cell,
             _ => Cell::null(),
         };
@@ -153,48 +168,55 @@ impl<'a> Derivation<'a> {
         &mut self,
         truth: &Column,
         prediction: Option<&'a Column>,
-        has_own_correct: bool,
+        has_correct_column: bool,
     ) -> Option<String> {
         let is_fraction = |cell: &&Cell<'_>| {
             cell.number().is_some_and(|number| number.is_finite() && number.fract() != 0.0)
         };
-        let fraction =
-            |cells: &[Cell<'_>]| cells.iter().find(is_fraction).map(|c| quote_cell(c.text));
+        let first_fraction =
+            |cells: &[Cell<'_>]| cells.iter().find(is_fraction).map(|cell| quote_cell(cell.text));
+
         let predicted = prediction.map(|column| self.cells(column)).unwrap_or_default();
         let has_text = self.kind != LabelKind::Numbers
             || self.truth.iter().chain(&predicted).any(|cell| cell.number().is_none());
-        let measured = match self.kind {
+        let measurement = match self.kind {
             LabelKind::Lists(ListKind::Vectors) => Some("lists of fractions".to_owned()),
-            LabelKind::Numbers if !has_text => fraction(&self.truth),
+            LabelKind::Numbers if !has_text => first_fraction(&self.truth),
             _ => None,
         };
-        if measured.is_none() {
+        if measurement.is_none() {
             classes::read_truth(self);
         }
+
         let column = prediction?;
-        let survey = Survey::of(self.rows, column);
-        let is_regression = !has_text || fraction(&self.truth).is_some();
-        if self.truth.iter().all(|cell| cell.value().is_some()) && survey.is_numeric() {
-            self.warnings.extend(survey.warning(self.rows, column).filter(|_| is_regression));
+        let counts = CellCounts::of(self.rows, column);
+        let is_regression = !has_text || first_fraction(&self.truth).is_some();
+        if self.truth.iter().all(|cell| cell.value().is_some()) && counts.is_numeric() {
+            if is_regression {
+                self.warnings.extend(counts.warning(self.rows, column));
+            }
             self.compare_numbers(&predicted);
         }
-        let not_labels = |name: &str, found: String| {
+
+        let not_labels = |name: &str, evidence: String| {
             format!(
-                "`{name}` holds measurements ({found}), not class labels, so there is no `correct`"
+                "`{name}` holds measurements ({evidence}), not class labels, so there is \
+                 no `correct`"
             )
         };
-        if let Some(found) = measured {
-            self.no_correct = Some(not_labels(&truth.name, found));
-        } else if let Some(found) = fraction(&predicted).filter(|_| !has_text) {
+        if let Some(evidence) = measurement {
+            self.no_correct_reason = Some(not_labels(&truth.name, evidence));
+        } else if !has_text && let Some(evidence) = first_fraction(&predicted) {
             let remedy = "; if they are probabilities, name the column y_score";
-            self.no_correct = Some(not_labels(&column.name, found) + remedy);
+            self.no_correct_reason = Some(not_labels(&column.name, evidence) + remedy);
         } else if let Some(reason) = self.ambiguous_code(&predicted) {
-            self.no_correct = Some(reason);
+            self.no_correct_reason = Some(reason);
         } else {
-            return classes::compare(self, &predicted, has_own_correct);
+            return classes::compare(self, &predicted, has_correct_column);
         }
+
         if self.predictions.numbers.is_none() {
-            self.warnings.extend(self.no_correct.clone());
+            self.warnings.extend(self.no_correct_reason.clone());
         }
         None
     }
@@ -213,6 +235,7 @@ impl<'a> Derivation<'a> {
         let (target, prediction) = self.truth.iter().zip(predicted).find(|(a, b)| {
             may_be_code(a) && a.trimmed() != b.trimmed() && kind.label(**a) == kind.label(**b)
         })?;
+
         Some(format!(
             "the prediction {} equals its target {} as a number but not as a code, so there is no \
              `correct`; write both the same way, or write a `correct` column of your own",
@@ -235,12 +258,17 @@ pub(super) fn numbers(cells: &[Cell<'_>]) -> Vec<f64> {
     cells.iter().map(|cell| cell.value().unwrap_or(f64::NAN)).collect()
 }
 
-fn per_example(name: &str, values: &[f64], rows: &Predictions, unasked: &[bool]) -> Metric {
+fn per_example(
+    name: &str,
+    values: &[f64],
+    predictions: &Predictions,
+    uncovered: &[bool],
+) -> Metric {
     // All other derived metrics are losses, in which 0 would reward an error row.
-    let of_error = if name == "correct" { 0.0 } else { f64::NAN };
-    let value = |row: usize| if rows.errors[row] { of_error } else { values[row] };
-    let means = (0..unasked.len()).map(|example| mean(rows.rows(example).map(value)));
-    Metric::new(means.collect(), Origin::Predictions, unasked.to_vec())
+    let error_score = if name == "correct" { 0.0 } else { f64::NAN };
+    let value = |row: usize| if predictions.errors[row] { error_score } else { values[row] };
+    let means = (0..uncovered.len()).map(|example| mean(predictions.rows(example).map(value)));
+    Metric::new(means.collect(), Origin::Predictions, uncovered.to_vec())
 }
 
 /// Returns NaN if there are no values.

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
 
+use super::error::replace_control_chars;
 use crate::stats::mcnemar_examples;
 
 /// The discordance rate assumed when there is no second model to measure it against.
@@ -95,6 +96,7 @@ impl Description {
             "{} examples by `{}`, {} rows, {} without an answer",
             self.examples, self.id_column, self.rows, self.error_rows
         );
+
         for (name, metric) in &self.metrics {
             let kind = if metric.binary { "0/1" } else { "number" };
             let derived = if metric.derived { ", from predictions" } else { "" };
@@ -109,6 +111,7 @@ impl Description {
             let _ = writeln!(out);
             self.write_detectable_differences(&mut out, name, metric);
         }
+
         for (name, metric) in &self.set_metrics {
             let _ = writeln!(out, "  {name}  whole set, {:.4}", metric.value);
         }
@@ -121,7 +124,8 @@ impl Description {
         for note in &self.notes {
             let _ = writeln!(out, "note: {note}");
         }
-        crate::gate::replace_control_chars(&out)
+
+        replace_control_chars(&out)
     }
 
     fn write_detectable_differences(
@@ -137,13 +141,14 @@ impl Description {
             let _ = writeln!(out, "    smallest detectable difference: {detectable:.4}");
             return;
         }
+
         let measured = self.pair.as_ref().and_then(|pair| pair.discordance.get(name).copied());
         let discordance = measured.unwrap_or(ASSUMED_DISCORDANCE);
-        let how = if measured.is_some() { "measured" } else { "assumed" };
+        let origin = if measured.is_some() { "measured" } else { "assumed" };
         let _ = writeln!(
             out,
-            "    {} examples cannot detect a drop below {:.1} points ({how} discordance {:.1} %, level 5 %, \
-             power 80 %)",
+            "    {} examples cannot detect a drop below {:.1} points ({origin} discordance {:.1} \
+             %, level 5 %, power 80 %)",
             metric.examples,
             detectable * 100.0,
             discordance * 100.0

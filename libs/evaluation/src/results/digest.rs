@@ -4,7 +4,7 @@ use blake3::Hasher;
 use runyard_types::Digest;
 
 use super::predictions::Predictions;
-use super::slices::speller;
+use super::slices::cell_formatter;
 use super::table::Table;
 
 impl Table {
@@ -29,19 +29,22 @@ impl Table {
         let mut hasher = Hasher::new();
         hasher.update(b"runyard results 2\n");
         hasher.update(self.set_digest().as_bytes());
+
         // Any column can be a slice.
         for column in &self.rows.columns {
             feed(&mut hasher, format!("{:?} {}", column.role, column.name).as_bytes());
-            let spell = speller(column);
-            for cell in self.rows.order.iter().map(|at| column.get(*at)) {
-                feed(&mut hasher, cell.map(spell).unwrap_or_default().as_bytes());
+            let format_cell = cell_formatter(column);
+            for cell in self.rows.order.iter().map(|row_ref| column.get(*row_ref)) {
+                feed(&mut hasher, cell.map(format_cell).unwrap_or_default().as_bytes());
             }
         }
+
         for (name, metric) in &self.metrics {
             feed(&mut hasher, name.as_bytes());
             feed_numbers(&mut hasher, &metric.values);
-            feed_flags(&mut hasher, &metric.unasked);
+            feed_flags(&mut hasher, &metric.uncovered);
         }
+
         feed_numbers(&mut hasher, self.weights.as_deref().unwrap_or_default());
         feed_indices(&mut hasher, self.clusters.as_deref().unwrap_or_default());
         feed_indices(&mut hasher, &self.rows.answer_starts);
@@ -51,6 +54,7 @@ impl Table {
         if let Ok(predictions) = &self.derived.predictions {
             feed_predictions(&mut hasher, predictions);
         }
+
         let policies = (self.error_rows, self.error_rows_max, self.missing, self.notes.error_rows);
         feed(&mut hasher, format!("{policies:?}").as_bytes());
         Digest::from_bytes(*hasher.finalize().as_bytes())

@@ -259,17 +259,14 @@ fn first_five<S: AsRef<str>>(
 ) -> String {
     let mut items = items.into_iter();
     let shown: Vec<String> = items.by_ref().take(5).map(|item| show(item.as_ref())).collect();
-    let more = if items.next().is_some() { ", …" } else { "" };
-    format!("{}{more}", shown.join(", "))
+    let ellipsis = if items.next().is_some() { ", …" } else { "" };
+    format!("{}{ellipsis}", shown.join(", "))
 }
 
 /// Truncates `text` to a length that fits in a message.
 pub(crate) fn shorten(text: &str) -> String {
     const CHARS_MAX: usize = 60;
-    match text.char_indices().nth(CHARS_MAX) {
-        None => text.to_owned(),
-        Some((end, _)) => format!("{}…", &text[..end]),
-    }
+    runyard_text::shorten(text, CHARS_MAX)
 }
 
 /// Quotes the value of a cell for a message. Only such values get curly quotes, so that
@@ -288,4 +285,10 @@ pub(crate) fn without_cell_values(message: &str) -> String {
     let mut parts = message.split('“');
     let start = parts.next().unwrap_or_default().to_owned();
     parts.fold(start, |text, part| text + "“…”" + part.split_once('”').map_or("", |(_, rest)| rest))
+}
+
+/// Replaces control characters other than newline, so that user-supplied names and IDs cannot
+/// inject terminal escape sequences.
+pub(crate) fn replace_control_chars(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() && c != '\n' { '\u{fffd}' } else { c }).collect()
 }

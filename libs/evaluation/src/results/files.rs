@@ -30,7 +30,9 @@ pub fn parse_parts(
     parts: &[ResultsPart<'_>],
     options: &ResultsOptions,
 ) -> Result<Results, ResultsError> {
-    let (mut tables, mut samples, mut flats) = (Vec::new(), Vec::new(), Vec::new());
+    let mut tables = Vec::new();
+    let mut lm_eval_samples = Vec::new();
+    let mut flat_files = Vec::new();
     let mut budget = Budget::default();
     for part in parts {
         // The other tasks' examples must not pass for the whole evaluation.
@@ -39,23 +41,28 @@ pub fn parse_parts(
         }
         for &(file, bytes) in part.files {
             match formats::read(&mut Source { file, options, budget: &mut budget }, bytes)? {
-                ParsedFile::Flat(flat) => flats.push((file, flat)),
+                ParsedFile::Flat(flat) => flat_files.push((file, flat)),
                 ParsedFile::Rows(mut raw) => {
                     raw.axes = part.axes.to_vec();
                     let task = lm_eval::task(formats::without_gzip_suffix(file));
-                    match task.filter(|_| options.id.is_none()) {
-                        Some(task) => samples.push((task.to_owned(), raw)),
-                        None => tables.push(raw),
+                    match task {
+                        Some(task) if options.id.is_none() => {
+                            lm_eval_samples.push((task.to_owned(), raw))
+                        }
+                        _ => tables.push(raw),
                     }
                 }
             }
         }
     }
-    tables.extend(lm_eval::tables(samples)?);
-    let Some(first) = tables.first_mut() else {
-        return flat::merge(&flats).map(Results::Flat);
+
+    tables.extend(lm_eval::tables(lm_eval_samples)?);
+    let Some(first_table) = tables.first_mut() else {
+        return flat::merge(&flat_files).map(Results::Flat);
     };
-    first.warnings.extend(flats.iter().map(|(file, flat)| flat.warning_beside_rows(file)));
+    first_table
+        .warnings
+        .extend(flat_files.iter().map(|(file, flat)| flat.warning_beside_rows(file)));
     aggregate(tables, options).map(Results::Rows)
 }
 

@@ -34,9 +34,9 @@ impl FlatMetrics {
     }
 
     pub(super) fn new(numbers: BTreeMap<String, f64>, warnings: Vec<String>) -> Self {
-        let (values, others): (BTreeMap<_, _>, _) =
+        let (values, not_finite): (BTreeMap<_, _>, _) =
             numbers.into_iter().partition(|(_, number)| number.is_finite());
-        Self { values, not_finite: others.into_keys().collect(), warnings }
+        Self { values, not_finite: not_finite.into_keys().collect(), warnings }
     }
 
     fn numbers(&self) -> impl Iterator<Item = (&str, f64)> {
@@ -62,20 +62,23 @@ pub(super) fn same_value(a: f64, b: f64) -> bool {
 /// so that a check on it cannot be tested. Fails if no metric remains.
 pub(super) fn merge(files: &[(&str, FlatMetrics)]) -> Result<FlatMetrics, ResultsError> {
     const CONFLICTS_SHOWN: usize = 10;
-    let (mut numbers, mut conflicts) = (BTreeMap::new(), BTreeMap::new());
+
+    let mut numbers = BTreeMap::new();
+    let mut conflicts = BTreeMap::new();
     for (file, flat) in files {
         for (name, value) in flat.numbers() {
-            let (first_file, first) = *numbers.entry(name).or_insert((*file, value));
-            if !same_value(first, value) {
-                conflicts.entry(name).or_insert((first_file, first, *file, value));
+            let (first_file, first_value) = *numbers.entry(name).or_insert((*file, value));
+            if !same_value(first_value, value) {
+                conflicts.entry(name).or_insert((first_file, first_value, *file, value));
             }
         }
     }
+
     numbers.retain(|name, _| !conflicts.contains_key(name));
-    let mut problems = conflicts.iter().map(|(name, (first_file, first, file, value))| {
+    let mut problems = conflicts.iter().map(|(name, (first_file, first_value, file, value))| {
         let problem = format!(
-            "`{}` is {value}, but {first} in {first_file}, so neither is used; list only one of the \
-             files, rename the metric in one, or write per-example rows",
+            "`{}` is {value}, but {first_value} in {first_file}, so neither is used; list only one \
+             of the files, rename the metric in one, or write per-example rows",
             shorten(name)
         );
         ResultsError::Contents { file: (*file).to_owned(), problem }
@@ -83,11 +86,13 @@ pub(super) fn merge(files: &[(&str, FlatMetrics)]) -> Result<FlatMetrics, Result
     if numbers.is_empty() {
         return Err(problems.next().unwrap_or(ResultsError::NoFile));
     }
+
     let mut warnings: Vec<_> = files.iter().flat_map(|(_, flat)| flat.warnings.clone()).collect();
     warnings.extend(problems.take(CONFLICTS_SHOWN).map(|problem| problem.to_string()));
-    if let Some(more @ 1..) = conflicts.len().checked_sub(CONFLICTS_SHOWN) {
-        warnings.push(format!("{more} more metrics differ between the files, and are left out"));
+    if let Some(omitted @ 1..) = conflicts.len().checked_sub(CONFLICTS_SHOWN) {
+        warnings.push(format!("{omitted} more metrics differ between the files, and are left out"));
     }
+
     let numbers = numbers.into_iter().map(|(name, (_, value))| (name.to_owned(), value));
     Ok(FlatMetrics::new(numbers.collect(), warnings))
 }

@@ -22,9 +22,11 @@ pub(super) enum ParsedFile {
 
 /// Decodes a file according to its extension. Compression is recognized by content.
 pub(super) fn read(source: &mut Source<'_>, bytes: &[u8]) -> Result<ParsedFile, ResultsError> {
-    let extension = without_gzip_suffix(source.file).rsplit_once('.').map_or("", |(_, last)| last);
+    let extension =
+        without_gzip_suffix(source.file).rsplit_once('.').map_or("", |(_, suffix)| suffix);
     let extension = extension.to_ascii_lowercase();
     let bytes = encoding::decompress(source, bytes)?;
+
     let parsed = match extension.as_str() {
         "parquet" | "pq" => ParsedFile::Rows(parquet::read(source, &bytes)?),
         "csv" | "tsv" => {
@@ -38,6 +40,7 @@ pub(super) fn read(source: &mut Source<'_>, bytes: &[u8]) -> Result<ParsedFile, 
         _ => return Err(ResultsError::Kind { file: source.file.to_owned(), hint: "" }),
     };
     drop(bytes);
+
     let ParsedFile::Rows(table) = parsed else {
         return Ok(parsed);
     };
@@ -50,7 +53,9 @@ pub(super) fn read(source: &mut Source<'_>, bytes: &[u8]) -> Result<ParsedFile, 
 /// Removes `.gz` or `.gzip` from the end of a file's name.
 pub(super) fn without_gzip_suffix(file: &str) -> &str {
     match file.rsplit_once('.') {
-        Some((stem, last)) if ["gz", "gzip"].iter().any(|gz| gz.eq_ignore_ascii_case(last)) => stem,
+        Some((stem, suffix)) if ["gz", "gzip"].iter().any(|gz| gz.eq_ignore_ascii_case(suffix)) => {
+            stem
+        }
         _ => file,
     }
 }

@@ -8,14 +8,15 @@ pub(crate) fn looks_grouped(ids: &[String]) -> Option<usize> {
     let mut stems = BTreeSet::new();
     for id in ids {
         let stem = id.trim_end_matches(|c: char| c.is_ascii_digit());
-        let cut = stem.strip_suffix(['_', '-', '.', '/', ':', '#'])?;
-        if stem.len() == id.len() || !cut.ends_with(|c: char| c.is_ascii_digit()) {
+        let group = stem.strip_suffix(['_', '-', '.', '/', ':', '#'])?;
+        if stem.len() == id.len() || !group.ends_with(|c: char| c.is_ascii_digit()) {
             return None;
         }
-        stems.insert(cut);
+        stems.insert(group);
     }
-    let (groups, n) = (stems.len(), ids.len());
-    (groups >= 2 && groups * 10 <= n * 7).then_some(groups)
+
+    let groups = stems.len();
+    (groups >= 2 && groups * 10 <= ids.len() * 7).then_some(groups)
 }
 
 #[cfg(test)]

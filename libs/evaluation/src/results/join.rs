@@ -9,41 +9,47 @@ use super::labels::LabelKind;
 use super::roles::Role;
 use super::rows::{Column, RowRef, Rows};
 
-/// Flags the bare files, and rejects duplicates and conflicts. `is_measured` flags the columns that
-/// hold metrics or a model's output.
+/// Flags the files without metrics, and rejects duplicates and conflicts. `is_measured` flags the
+/// columns that hold metrics or a model's output.
 pub(super) fn join(
     rows: &mut Rows,
     ids: &[String],
     is_measured: &[bool],
     warnings: &mut Vec<String>,
 ) -> Result<(), ResultsError> {
-    let mut measured = vec![BTreeSet::new(); rows.files.len()];
-    let mut all = measured.clone();
+    let mut measured_by_file = vec![BTreeSet::new(); rows.files.len()];
+    let mut columns_by_file = measured_by_file.clone();
     for (index, column) in rows.columns.iter().enumerate() {
         for file in column.parts.keys() {
-            all[*file as usize].insert(index);
-            measured[*file as usize].extend(is_measured[index].then_some(index));
+            columns_by_file[*file as usize].insert(index);
+            measured_by_file[*file as usize].extend(is_measured[index].then_some(index));
         }
     }
-    let files = rows.files.iter().zip(&measured);
-    let answering: BTreeSet<&BTreeSet<usize>> =
-        files.filter(|(file, _)| file.errors.contains(&false)).map(|(_, own)| own).collect();
-    for (file, own) in rows.files.iter_mut().zip(&measured) {
+
+    let files = rows.files.iter().zip(&measured_by_file);
+    let answered_column_sets: BTreeSet<&BTreeSet<usize>> = files
+        .filter(|(file, _)| file.errors.contains(&false))
+        .map(|(_, measured)| measured)
+        .collect();
+    for (file, measured) in rows.files.iter_mut().zip(&measured_by_file) {
         // A crashed shard may still record something, such as its latency or exit code.
-        file.is_bare = own.is_empty() || !answering.contains(own);
+        file.has_no_metrics = measured.is_empty() || !answered_column_sets.contains(measured);
     }
+
     // Files of one kind are shards. Those without metrics are told apart by their other columns.
     let mut kinds = BTreeMap::new();
-    let kind_of_file: Vec<usize> = (measured.iter().zip(&all))
-        .map(|(own, all)| {
-            let next = kinds.len();
-            *kinds.entry(if own.is_empty() { all } else { own }).or_insert(next)
+    let kind_of_file: Vec<usize> = (measured_by_file.iter().zip(&columns_by_file))
+        .map(|(measured, columns)| {
+            let next_kind = kinds.len();
+            *kinds.entry(if measured.is_empty() { columns } else { measured }).or_insert(next_kind)
         })
         .collect();
     reject_duplicates(rows, ids, &kind_of_file)?;
+
     if rows.order.len() + 1 == rows.answer_starts.len() {
         return Ok(());
     }
+
     for (column, is_measured) in rows.columns.iter().zip(is_measured) {
         let is_per_file = column.is_descriptive || column.role == Some(Role::Error);
         if column.parts.len() < 2 || is_per_file {
@@ -66,38 +72,43 @@ fn reject_duplicates(rows: &Rows, ids: &[String], kinds: &[usize]) -> Result<(),
     let is_duplicate = |answer: &&[RowRef]| {
         let mut seen = BTreeSet::new();
         answer.len() > 1
-            && answer
-                .iter()
-                .any(|at| rows.file(*at).has_index_ids || !seen.insert(kinds[at.file as usize]))
+            && answer.iter().any(|row_ref| {
+                rows.file(*row_ref).has_index_ids || !seen.insert(kinds[row_ref.file as usize])
+            })
     };
-    let of_example = |example| {
-        let answer = rows.answers(example).map(|answer| rows.of_answer(answer)).find(is_duplicate);
+    let first_duplicate = |example| {
+        let answer =
+            rows.answers(example).map(|answer| rows.answer_rows(answer)).find(is_duplicate);
         answer.map(|answer| (&ids[example], answer))
     };
-    let found: Vec<(&String, &[RowRef])> = rows.examples().filter_map(of_example).collect();
-    let Some((_, first)) = found.first() else { return Ok(()) };
-    let (count, ids) = (found.len(), format_first_five_ids(found.iter().map(|(id, _)| id)));
-    let remedy = if first.iter().any(|at| rows.file(*at).has_index_ids) {
+    let duplicates: Vec<(&String, &[RowRef])> =
+        rows.examples().filter_map(first_duplicate).collect();
+    let Some((_, first)) = duplicates.first() else { return Ok(()) };
+
+    let count = duplicates.len();
+    let ids = format_first_five_ids(duplicates.iter().map(|(id, _)| id));
+    let remedy = if first.iter().any(|row_ref| rows.file(*row_ref).has_index_ids) {
         "The unnamed index is used as the id, and it repeats; write an `id` column that is unique \
          across all files"
     } else if rows.files.len() == 1 {
         return Err(ResultsError::Duplicates { count, ids });
-    } else if first.iter().all(|at| at.file == first[0].file) {
+    } else if first.iter().all(|row_ref| row_ref.file == first[0].file) {
         "Write one row per example, or add a `sample` or `seed` column to distinguish them"
     } else {
         "Give each example to one shard and remove old files. If these are different examples, \
          make their ids unique; if they are repeats, add a `sample` or `seed` column or matrix axis"
     };
-    let files = rows.file_names(found.iter().flat_map(|(_, answer)| *answer));
+    let files = rows.file_names(duplicates.iter().flat_map(|(_, answer)| *answer));
     Err(ResultsError::DuplicatesIn { count, ids, files, remedy })
 }
 
 fn find_conflict(rows: &Rows, ids: &[String], column: &Column) -> Option<ResultsError> {
-    let answers =
-        rows.examples().flat_map(|example| rows.answers(example).map(move |a| (example, a)));
+    let answers = rows
+        .examples()
+        .flat_map(|example| rows.answers(example).map(move |answer| (example, answer)));
     answers.into_iter().find_map(|(example, answer)| {
-        let answered = rows.of_answer(answer).iter().filter(|at| !rows.is_error(**at));
-        let cells = answered.filter_map(|at| Some((*at, column.get(*at)?)));
+        let answered = rows.answer_rows(answer).iter().filter(|row_ref| !rows.is_error(**row_ref));
+        let cells = answered.filter_map(|row_ref| Some((*row_ref, column.get(*row_ref)?)));
         let mut cells = cells.filter(|(_, cell)| !cell.is_blank());
         let (first, cell) = cells.next()?;
         let (second, _) = cells.find(|(_, other)| !is_same(cell, *other))?;

@@ -22,6 +22,7 @@ fn quote_non_finite_numbers(text: &str) -> String {
                 .unwrap_or(rest.len()),
             _ => first.len_utf8(),
         };
+
         let (token, after) = rest.split_at(end);
         out.push_str(match token.parse::<f64>() {
             Ok(number) if number.is_nan() => "\"NaN\"",
@@ -35,11 +36,11 @@ fn quote_non_finite_numbers(text: &str) -> String {
 }
 
 fn end_of_string(text: &str) -> usize {
-    let mut escaped = false;
+    let mut is_escaped = false;
     for (index, byte) in text.bytes().enumerate().skip(1) {
         match byte {
-            _ if escaped => escaped = false,
-            b'\\' => escaped = true,
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
             b'"' => return index + 1,
             _ => {}
         }

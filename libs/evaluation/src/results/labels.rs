@@ -36,7 +36,7 @@ impl LabelKind {
     }
 
     /// Returns whether a ground-truth cell holds a label. Only text can have an empty one.
-    pub(super) fn is_stated(self, cell: Cell<'_>) -> bool {
+    pub(super) fn has_label(self, cell: Cell<'_>) -> bool {
         match self {
             Self::Text => text_label(cell).is_some(),
             _ => !cell.is_blank() && !is_missing(cell),
@@ -74,7 +74,9 @@ fn is_number(cell: Cell<'_>) -> bool {
     let text = cell.trimmed();
     match cell.kind {
         _ if has_leading_zero(text) => false,
-        CellKind::Text => integer(text).is_some() || boolean(text).is_some() || is_missing(cell),
+        CellKind::Text => {
+            integer_digits(text).is_some() || parse_boolean(text).is_some() || is_missing(cell)
+        }
         _ => cell.number().is_some(),
     }
 }
@@ -83,7 +85,7 @@ fn has_leading_zero(text: &str) -> bool {
     matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..])
 }
 
-fn boolean(text: &str) -> Option<bool> {
+fn parse_boolean(text: &str) -> Option<bool> {
     match text {
         "True" | "true" | "TRUE" => Some(true),
         "False" | "false" | "FALSE" => Some(false),
@@ -92,17 +94,21 @@ fn boolean(text: &str) -> Option<bool> {
 }
 
 /// Returns the digits of `12` or `12.0`. They stay text, because a double cannot hold 19 digits.
-fn integer(text: &str) -> Option<&str> {
-    let whole = text.strip_suffix(".0").unwrap_or(text);
-    let digits = whole.strip_prefix('-').unwrap_or(whole);
+fn integer_digits(text: &str) -> Option<&str> {
+    let integer_part = text.strip_suffix(".0").unwrap_or(text);
+    let digits = integer_part.strip_prefix('-').unwrap_or(integer_part);
     let is_plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    (is_plain && !has_leading_zero(digits)).then_some(if digits == "0" { digits } else { whole })
+    (is_plain && !has_leading_zero(digits)).then_some(if digits == "0" {
+        digits
+    } else {
+        integer_part
+    })
 }
 
 /// Returns the shortest spelling of a number, 0 or 1 for a boolean, and other text unchanged.
 pub(super) fn number_label(cell: Cell<'_>) -> Cow<'_, str> {
     let text = cell.trimmed();
-    if let Some(digits) = integer(text) {
+    if let Some(digits) = integer_digits(text) {
         return digits.into();
     }
     match cell.value().filter(|value| !value.is_nan() && !has_leading_zero(text)) {
@@ -120,14 +126,15 @@ pub(super) fn text_label(cell: Cell<'_>) -> Option<Cow<'_, str>> {
     if is_absent || matches!(text, "NaN" | "nan" | "<NA>") {
         return None;
     }
-    Some(if let Some(value) = boolean(text) {
+
+    Some(if let Some(value) = parse_boolean(text) {
         Cow::Borrowed(if value { "true" } else { "false" })
     } else if cell.kind == CellKind::Number {
         number_label(cell)
     } else if cell.kind == CellKind::Nested || text.starts_with('{') {
         lists::canonical_json(text).map_or(text.into(), Cow::Owned)
     } else {
-        integer(text).unwrap_or(text).into()
+        integer_digits(text).unwrap_or(text).into()
     })
 }
 

@@ -27,30 +27,35 @@ pub(super) enum ListKind {
 impl ListKind {
     /// Returns `None` unless every cell is a list.
     pub(super) fn of<'a>(cells: impl Iterator<Item = Cell<'a>>) -> Option<Self> {
-        let (mut lengths, mut distinct, mut total) = (BTreeSet::new(), BTreeSet::new(), 0);
-        let (mut is_sorted, mut has_repeats, mut has_fractions) = (true, false, false);
+        let mut lengths = BTreeSet::new();
+        let mut distinct = BTreeSet::new();
+        let mut item_count = 0;
+        let mut is_sorted = true;
+        let mut has_repeats = false;
+        let mut has_fractions = false;
         for cell in cells {
             let mut items = items(cell)?;
             let numbers = || items.iter().map(|item| item.parse::<f64>().ok());
-            is_sorted &=
-                items.is_sorted() || numbers().all(|n| n.is_some()) && numbers().is_sorted();
+            is_sorted &= items.is_sorted()
+                || numbers().all(|number| number.is_some()) && numbers().is_sorted();
             has_fractions |= !cell.text.contains(['"', '\''])
                 && numbers().flatten().any(|number| number.fract() != 0.0);
             lengths.insert(items.len());
-            total += items.len();
+            item_count += items.len();
             items.sort_unstable();
             has_repeats |= items.windows(2).any(|pair| pair[0] == pair[1]);
             distinct.extend(items);
         }
+
         let length = *lengths.last()?;
-        let is_fixed = lengths.len() == 1 && length > 1;
-        Some(if is_fixed && distinct.iter().all(|item| item == "0" || item == "1") {
+        let has_fixed_length = lengths.len() == 1 && length > 1;
+        Some(if has_fixed_length && distinct.iter().all(|item| item == "0" || item == "1") {
             Self::Indicators(length)
         } else if has_fractions {
             Self::Vectors
         } else if has_repeats {
             Self::Sequences
-        } else if !is_fixed && (is_sorted || distinct.len() * 2 <= total) {
+        } else if !has_fixed_length && (is_sorted || distinct.len() * 2 <= item_count) {
             Self::Sets
         } else {
             Self::Ordered
@@ -64,9 +69,10 @@ impl ListKind {
             items.sort_unstable();
             items.dedup();
         }
-        let quote = |item: &Cow<'_, str>| match item.bytes().all(|byte| byte.is_ascii_digit()) {
-            true if !item.is_empty() => item.to_string(),
-            _ => Value::from(item.as_ref()).to_string(),
+
+        let quote = |item: &Cow<'_, str>| {
+            let is_digits = !item.is_empty() && item.bytes().all(|byte| byte.is_ascii_digit());
+            if is_digits { item.to_string() } else { Value::from(item.as_ref()).to_string() }
         };
         format!("[{}]", items.iter().map(quote).collect::<Vec<_>>().join(","))
     }
@@ -78,6 +84,7 @@ impl ListKind {
             classes.extend(items);
             return true;
         };
+
         let is_valid = items.len() == length && items.iter().all(|item| item == "0" || item == "1");
         let ones = items.iter().enumerate().filter(|(_, item)| is_valid && *item == "1");
         classes.extend(ones.map(|(index, _)| index.to_string().into()));
@@ -93,10 +100,10 @@ pub(super) fn items_or_single(cell: Cell<'_>) -> Vec<Cow<'_, str>> {
 /// Returns the normalized items of a JSON array, a Python list, tuple or set, or a NumPy array.
 fn items(cell: Cell<'_>) -> Option<Vec<Cow<'_, str>>> {
     let text = cell.trimmed();
-    let inside = |open, close| text.strip_prefix(open)?.strip_suffix(close);
-    let set = inside("{", "}").filter(|inner| !inner.is_empty()).or_else(|| inside("set(", ")"));
-    let tuple = inside("(", ")").filter(|inner| inner.is_empty() || inner.contains(','));
-    flat_items(inside("[", "]").or(tuple).or(set)?).or_else(|| {
+    let between = |open, close| text.strip_prefix(open)?.strip_suffix(close);
+    let set = between("{", "}").filter(|inner| !inner.is_empty()).or_else(|| between("set(", ")"));
+    let tuple = between("(", ")").filter(|inner| inner.is_empty() || inner.contains(','));
+    flat_items(between("[", "]").or(tuple).or(set)?).or_else(|| {
         let Value::Array(values) = parse_value(text).ok()? else { return None };
         Some(values.iter().map(|value| json_item(value).into()).collect())
     })
@@ -113,6 +120,7 @@ fn flat_items(mut rest: &str) -> Option<Vec<Cow<'_, str>>> {
         if is_wrapped {
             rest = rest.split_once('(')?.1;
         }
+
         match rest.chars().next() {
             None => return Some(items),
             Some(quote @ ('"' | '\'')) => {
@@ -126,11 +134,14 @@ fn flat_items(mut rest: &str) -> Option<Vec<Cow<'_, str>>> {
             Some(_) => {
                 let end = rest.find(|c| is_separator(c) || c == ')').unwrap_or(rest.len());
                 let cell = Cell::new(CellKind::Untyped, &rest[..end]);
-                cell.number().filter(|_| end > 0)?;
+                if end == 0 || cell.number().is_none() {
+                    return None;
+                }
                 items.push(number_label(cell));
                 rest = &rest[end..];
             }
         }
+
         if is_wrapped {
             rest = rest.strip_prefix(')')?;
         }
@@ -139,8 +150,10 @@ fn flat_items(mut rest: &str) -> Option<Vec<Cow<'_, str>>> {
 
 /// Spaces are kept, because they distinguish tokens.
 fn string_item(text: &str) -> Cow<'_, str> {
-    let label = text_label(Cell::new(CellKind::Text, text));
-    label.filter(|_| text.trim() == text).unwrap_or(text.into())
+    if text.trim() != text {
+        return text.into();
+    }
+    text_label(Cell::new(CellKind::Text, text)).unwrap_or(text.into())
 }
 
 fn json_item(value: &Value) -> String {
@@ -165,7 +178,8 @@ fn canonical(value: &Value) -> String {
             format!("[{}]", values.iter().map(canonical).collect::<Vec<_>>().join(","))
         }
         Value::Object(object) => {
-            let sorted: BTreeMap<&str, &Value> = object.iter().map(|(k, v)| (&**k, v)).collect();
+            let sorted: BTreeMap<&str, &Value> =
+                object.iter().map(|(key, value)| (&**key, value)).collect();
             let entry = |(key, value)| format!("{}:{}", Value::from(key), canonical(value));
             format!("{{{}}}", sorted.into_iter().map(entry).collect::<Vec<_>>().join(","))
         }

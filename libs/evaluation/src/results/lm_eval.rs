@@ -42,11 +42,12 @@ fn without_filter(name: &str) -> &str {
 /// Converts each task's file into its own table. IDs have the form `task/doc_id`. Metrics are named
 /// `name,filter`, because the harness writes one row per filter.
 pub(crate) fn tables(files: Vec<(String, RawTable)>) -> Result<Vec<RawTable>, ResultsError> {
-    let mut seen = BTreeMap::new();
+    let mut file_by_task = BTreeMap::new();
     let mut tables = Vec::new();
     for (task, raw) in files {
         // The tasks of a matrix may each run a part of one harness task, or one seed.
-        if let Some(first) = seen.insert((task.clone(), raw.axes.clone()), raw.file.clone()) {
+        if let Some(first) = file_by_task.insert((task.clone(), raw.axes.clone()), raw.file.clone())
+        {
             return Err(ResultsError::TwoTimes { task, first, second: raw.file });
         }
         tables.push(table(&task, raw)?);
@@ -56,7 +57,8 @@ pub(crate) fn tables(files: Vec<(String, RawTable)>) -> Result<Vec<RawTable>, Re
 
 /// Builds one row per document, with the metrics of all its filters.
 fn table(task: &str, mut raw: RawTable) -> Result<RawTable, ResultsError> {
-    offer_log_likelihood(&mut raw);
+    replace_perplexity_columns(&mut raw);
+
     let is_metric = |name: &str, cells: &RawColumn| {
         Role::named(name).is_none()
             && !["target", "doc_hash", "prompt_hash"].contains(&name)
@@ -65,8 +67,10 @@ fn table(task: &str, mut raw: RawTable) -> Result<RawTable, ResultsError> {
     };
     let is_used =
         |name: &str| !matches!(name, "doc_id" | "filter") && !name.starts_with("arguments.");
-    let used = raw.columns.iter().filter(|(name, _)| is_used(name));
-    let columns: Vec<_> = used.map(|(name, cells)| (name, cells, is_metric(name, cells))).collect();
+    let used_columns = raw.columns.iter().filter(|(name, _)| is_used(name));
+    let columns: Vec<_> =
+        used_columns.map(|(name, cells)| (name, cells, is_metric(name, cells))).collect();
+
     let mut table = RawTable::new(&raw.file);
     for (id, filters) in documents(&raw)? {
         let id = format!("{task}/{id}");
@@ -80,15 +84,17 @@ fn table(task: &str, mut raw: RawTable) -> Result<RawTable, ResultsError> {
                 }
                 let has_filter = *is_metric && !filter.is_empty();
                 let key = if has_filter { format!("{name},{filter}") } else { (*name).clone() };
-                let kept = row.entry(key).or_insert(cell);
-                if *name == "error" && !kept.marks_error() {
-                    *kept = cell;
+                let stored_cell = row.entry(key).or_insert(cell);
+                if *name == "error" && !stored_cell.marks_error() {
+                    *stored_cell = cell;
                 }
             }
         }
         table.push_row(row)?;
     }
-    (table.warnings, table.axes) = (raw.warnings, raw.axes);
+
+    table.warnings = raw.warnings;
+    table.axes = raw.axes;
     table.finish()
 }
 
@@ -98,8 +104,11 @@ type Documents<'a> = BTreeMap<&'a str, BTreeMap<&'a str, usize>>;
 fn documents(raw: &RawTable) -> Result<Documents<'_>, ResultsError> {
     let file = || raw.file.clone();
     let no_id = || ResultsError::NoId { file: file(), columns: raw.column_names() };
-    let (ids, filters) = (raw.columns.get("doc_id").ok_or_else(no_id)?, raw.columns.get("filter"));
-    let (mut documents, mut twice) = (Documents::new(), BTreeSet::new());
+    let ids = raw.columns.get("doc_id").ok_or_else(no_id)?;
+    let filters = raw.columns.get("filter");
+
+    let mut documents = Documents::new();
+    let mut duplicate_ids = BTreeSet::new();
     for (row, id) in ids.iter().map(Cell::trimmed).enumerate() {
         if id.is_empty() {
             return Err(ResultsError::BlankId {
@@ -110,12 +119,13 @@ fn documents(raw: &RawTable) -> Result<Documents<'_>, ResultsError> {
         }
         let filter = filters.map_or("", |cells| cells.get(row).trimmed());
         if documents.entry(id).or_default().insert(filter, row).is_some() {
-            twice.insert(id);
+            duplicate_ids.insert(id);
         }
     }
-    if twice.is_empty() {
+    if duplicate_ids.is_empty() {
         return Ok(documents);
     }
+
     let remedy = match filters {
         Some(_) => "Keep one row per doc_id and filter",
         None => {
@@ -123,13 +133,15 @@ fn documents(raw: &RawTable) -> Result<Documents<'_>, ResultsError> {
              upgrade the harness, add a `filter` key, or keep the rows of one filter"
         }
     };
-    let (count, ids) = (twice.len(), format_first_five_ids(twice));
+    let count = duplicate_ids.len();
+    let ids = format_first_five_ids(duplicate_ids);
     Err(ResultsError::DuplicatesIn { count, ids, files: file(), remedy })
 }
 
 /// Replaces the perplexity columns, which hold a log-likelihood or a pair that starts with one.
-fn offer_log_likelihood(raw: &mut RawTable) {
-    let names: Vec<String> = raw.columns.keys().filter(|n| is_perplexity(n)).cloned().collect();
+fn replace_perplexity_columns(raw: &mut RawTable) {
+    let names: Vec<String> =
+        raw.columns.keys().filter(|name| is_perplexity(name)).cloned().collect();
     for name in names {
         let mut values = RawColumn::default();
         for cell in raw.columns[&name].iter() {
@@ -138,6 +150,7 @@ fn offer_log_likelihood(raw: &mut RawTable) {
                 first.map_or(cell, |text| Cell::new(CellKind::Untyped, text.trim_matches('"'))),
             );
         }
+
         // A task of the user's own may write real perplexities, which are positive.
         if values.iter().any(|cell| cell.value().is_some_and(|value| value < 0.0)) {
             raw.columns.remove(&name);

@@ -6,7 +6,7 @@ use super::cell::{Cell, CellKind};
 use super::error::{ResultsError, shorten};
 use super::lm_eval;
 use super::raw::{INDEX_COLUMN, RawColumn, RawTable};
-use super::roles::{Mapping, Role, spellings};
+use super::roles::{Role, RoleMapping, spellings};
 use super::rows::{Column, RowRef, Rows, SourceFile};
 use super::table::TableNotes;
 
@@ -18,7 +18,7 @@ const AXIS_ROLES: [Role; 3] = [Role::Sample, Role::Seed, Role::Cluster];
 
 /// What makes columns of different files the same column.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Key {
+enum ColumnKey {
     Role(Role),
     Name(String),
 }
@@ -26,18 +26,20 @@ enum Key {
 /// Returns the rows and the sorted example IDs.
 pub(super) fn merge(
     tables: Vec<RawTable>,
-    mapping: &Mapping<'_>,
+    mapping: &RoleMapping<'_>,
     notes: &mut TableNotes,
 ) -> Result<(Rows, Vec<String>), ResultsError> {
-    let case_matters = names_that_differ_only_by_case(&tables);
-    let mut columns: BTreeMap<Key, Column> = BTreeMap::new();
-    let (mut rows, mut ids) = (Rows::default(), Vec::new());
+    let case_sensitive_names = names_that_differ_only_by_case(&tables);
+    let mut columns: BTreeMap<ColumnKey, Column> = BTreeMap::new();
+    let mut rows = Rows::default();
+    let mut ids = Vec::new();
     for (file, mut raw) in (0..).zip(tables) {
         notes.warnings.append(&mut raw.warnings);
         notes.rows += raw.rows;
         let mut roles = mapping.resolve(&raw, &mut notes.warnings)?;
         let axes = add_axes(&mut raw, &mut roles);
         let is_lm_eval = lm_eval::task(&raw.file).is_some();
+
         for (name, cells) in raw.columns {
             let role = roles.get(&name).copied();
             if role == Some(Role::Id) {
@@ -48,15 +50,21 @@ pub(super) fn merge(
                 ids.push(cells);
                 continue;
             }
+
             let parent = name.split_once('.').map(|(parent, _)| parent);
             let is_descriptive = axes.contains(&name)
                 || name == INDEX_COLUMN
-                || parent.is_some_and(|p| roles.contains_key(p) || (is_lm_eval && p == "doc"));
+                || parent.is_some_and(|parent| {
+                    roles.contains_key(parent) || (is_lm_eval && parent == "doc")
+                });
             let key = match (role, name.to_ascii_lowercase()) {
-                (Some(role), _) => Key::Role(role),
-                (None, lower) if case_matters.contains(&lower) => Key::Name(name.clone()),
-                (None, lower) => Key::Name(lower),
+                (Some(role), _) => ColumnKey::Role(role),
+                (None, lowercase) if case_sensitive_names.contains(&lowercase) => {
+                    ColumnKey::Name(name.clone())
+                }
+                (None, lowercase) => ColumnKey::Name(lowercase),
             };
+
             let column = columns.entry(key).or_insert_with(|| Column {
                 name: name.clone(),
                 role,
@@ -66,13 +74,15 @@ pub(super) fn merge(
             column.is_descriptive &= is_descriptive;
             column.parts.insert(file, (name, cells));
         }
+
         rows.files.push(SourceFile {
             name: raw.file,
             errors: vec![false; raw.rows],
-            is_bare: false,
+            has_no_metrics: false,
             has_index_ids: roles.get(INDEX_COLUMN) == Some(&Role::Id),
         });
     }
+
     rows.columns = columns.into_values().collect();
     let ids = sort(&mut rows, &ids);
     if ids.len().saturating_mul(rows.columns.len()) > CELLS_MAX {
@@ -87,29 +97,33 @@ fn names_that_differ_only_by_case(tables: &[RawTable]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for raw in tables {
         let mut seen = BTreeSet::new();
-        let lower = raw.columns.keys().map(|name| name.to_ascii_lowercase());
-        names.extend(lower.filter(|name| !seen.insert(name.clone())));
+        let lowercase = raw.columns.keys().map(|name| name.to_ascii_lowercase());
+        names.extend(lowercase.filter(|name| !seen.insert(name.clone())));
     }
     names
 }
 
 /// Adds a constant column for each matrix axis that the file lacks, and returns their names.
 fn add_axes(raw: &mut RawTable, roles: &mut BTreeMap<String, Role>) -> BTreeSet<String> {
-    let mut added = BTreeSet::new();
+    let mut added_names = BTreeSet::new();
     for (name, value) in std::mem::take(&mut raw.axes) {
         if spellings(raw, &name).next().is_some() {
             continue;
         }
+
         let is_free = |role: &Role| !roles.values().any(|taken| taken == role);
-        if let Some(role) = Role::named(&name).filter(|r| AXIS_ROLES.contains(r) && is_free(r)) {
+        if let Some(role) =
+            Role::named(&name).filter(|role| AXIS_ROLES.contains(role) && is_free(role))
+        {
             roles.insert(name.clone(), role);
         }
+
         let mut cells = RawColumn::default();
         (0..raw.rows).for_each(|_| cells.push(Cell::new(CellKind::Text, &value)));
         raw.columns.insert(name.clone(), cells);
-        added.insert(name);
+        added_names.insert(name);
     }
-    added
+    added_names
 }
 
 fn check_ids(file: &str, column: &str, cells: &RawColumn) -> Result<(), ResultsError> {
@@ -133,28 +147,36 @@ fn check_ids(file: &str, column: &str, cells: &RawColumn) -> Result<(), ResultsE
 
 /// Fills the index of `rows` from each file's ID column, and returns the distinct IDs.
 fn sort(rows: &mut Rows, id_columns: &[RawColumn]) -> Vec<String> {
-    let mut keyed = Vec::with_capacity(id_columns.iter().map(RawColumn::len).sum());
+    let mut rows_by_id = Vec::with_capacity(id_columns.iter().map(RawColumn::len).sum());
     for (file, cells) in (0..).zip(id_columns) {
         let key = |(row, cell)| (Cell::trimmed(cell), RowRef { file, row });
-        keyed.extend((0..).zip(cells.iter()).map(key));
+        rows_by_id.extend((0..).zip(cells.iter()).map(key));
     }
-    let repeats = [rows.role(Role::Sample), rows.role(Role::Seed)];
-    let repeat = |at: RowRef| repeats.map(|column| column?.get(at).map(Cell::trimmed));
-    let repeat = |at: RowRef| repeat(at).map(Option::unwrap_or_default);
-    keyed.sort_unstable_by(|(a, at_a), (b, at_b)| {
-        a.cmp(b).then_with(|| (repeat(*at_a), at_a).cmp(&(repeat(*at_b), at_b)))
+
+    let repeat_columns = [rows.role(Role::Sample), rows.role(Role::Seed)];
+    let sample_and_seed =
+        |row_ref: RowRef| repeat_columns.map(|column| column?.get(row_ref).map(Cell::trimmed));
+    let sample_and_seed = |row_ref: RowRef| sample_and_seed(row_ref).map(Option::unwrap_or_default);
+    rows_by_id.sort_unstable_by(|(a, row_a), (b, row_b)| {
+        a.cmp(b)
+            .then_with(|| (sample_and_seed(*row_a), row_a).cmp(&(sample_and_seed(*row_b), row_b)))
     });
-    let (mut ids, mut answer_starts, mut example_starts) = (Vec::new(), vec![0], vec![0]);
+
+    let mut ids = Vec::new();
+    let mut answer_starts = vec![0];
+    let mut example_starts = vec![0];
     let mut end = 0;
-    for example in keyed.chunk_by(|(a, _), (b, _)| a == b) {
-        for answer in example.chunk_by(|(_, a), (_, b)| repeat(*a) == repeat(*b)) {
+    for example in rows_by_id.chunk_by(|(a, _), (b, _)| a == b) {
+        for answer in example.chunk_by(|(_, a), (_, b)| sample_and_seed(*a) == sample_and_seed(*b))
+        {
             end += answer.len() as u32;
             answer_starts.push(end);
         }
         example_starts.push(answer_starts.len() as u32 - 1);
         ids.push(example[0].0.to_owned());
     }
-    rows.order = keyed.iter().map(|(_, at)| *at).collect();
+
+    rows.order = rows_by_id.iter().map(|(_, row_ref)| *row_ref).collect();
     rows.answer_starts = answer_starts;
     rows.example_starts = example_starts;
     ids

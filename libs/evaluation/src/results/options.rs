@@ -38,7 +38,8 @@ impl ResultsOptions {
 /// Returns the fraction in a policy such as `drop <= 1%`, if it is from 0 to 1.
 fn drop_limit(text: &str) -> Option<f64> {
     let share = text.trim().strip_prefix("drop")?.trim_start().strip_prefix("<=")?.trim();
-    let (digits, scale) = share.strip_suffix('%').map_or((share, 1.0), |d| (d.trim(), 0.01));
+    let (digits, scale) =
+        share.strip_suffix('%').map_or((share, 1.0), |digits| (digits.trim(), 0.01));
     Some(digits.parse::<f64>().ok()? * scale).filter(|share| (0.0..=1.0).contains(share))
 }
 

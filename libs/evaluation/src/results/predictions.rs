@@ -48,13 +48,13 @@ impl Labels {
     /// Appends a row's classes, sorted and without duplicates, or `None` for a missing label.
     pub(crate) fn push(&mut self, classes: Option<&[u32]>) {
         let classes = classes.unwrap_or(&[MISSING]);
-        let earlier = self.classes.len() as u32;
+        let previous_len = self.classes.len() as u32;
         self.classes.extend(classes);
         if self.ends.is_empty() {
             if classes.len() == 1 {
                 return;
             }
-            self.ends.extend(1..=earlier);
+            self.ends.extend(1..=previous_len);
         }
         self.ends.push(self.classes.len() as u32);
     }

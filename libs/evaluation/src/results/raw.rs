@@ -31,7 +31,7 @@ impl RawColumn {
     }
 
     pub(crate) fn get(&self, row: usize) -> Cell<'_> {
-        let start = row.checked_sub(1).map_or(0, |before| self.ends[before]);
+        let start = row.checked_sub(1).map_or(0, |previous_row| self.ends[previous_row]);
         Cell::new(self.kinds[row], &self.text[start as usize..self.ends[row] as usize])
     }
 
@@ -100,10 +100,12 @@ impl RawTable {
                 }
             }
         }
+
         self.rows += 1;
-        match self.rows.saturating_mul(self.columns.len()) > CELLS_MAX {
-            true => Err(self.too_large()),
-            false => Ok(()),
+        if self.rows.saturating_mul(self.columns.len()) > CELLS_MAX {
+            Err(self.too_large())
+        } else {
+            Ok(())
         }
     }
 

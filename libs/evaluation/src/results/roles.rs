@@ -47,12 +47,12 @@ impl Role {
 }
 
 /// The columns that the options assign to roles.
-pub(super) struct Mapping<'a> {
+pub(super) struct RoleMapping<'a> {
     /// Each column's name, and whether any file has it.
     columns: BTreeMap<Role, (&'a str, bool)>,
 }
 
-impl<'a> Mapping<'a> {
+impl<'a> RoleMapping<'a> {
     pub(super) fn of(
         options: &'a ResultsOptions,
         tables: &[RawTable],
@@ -85,13 +85,15 @@ impl<'a> Mapping<'a> {
         let mut roles = BTreeMap::new();
         for (role, (name, exists)) in &self.columns {
             if let Some(column) = spellings(raw, name).next() {
-                if let Some(other) = roles.insert(column.clone(), *role) {
-                    let (first, second) = (other.key(), role.key());
+                if let Some(previous_role) = roles.insert(column.clone(), *role) {
+                    let (first, second) = (previous_role.key(), role.key());
                     return Err(ResultsError::TwoRoles { column: column.clone(), first, second });
                 }
                 continue;
             }
-            let (file, column) = (raw.file.clone(), (*name).to_owned());
+
+            let file = raw.file.clone();
+            let column = (*name).to_owned();
             let columns = raw.column_names();
             let has_conventional = !candidates(raw, *role).is_empty();
             match role {
@@ -107,12 +109,14 @@ impl<'a> Mapping<'a> {
                 }
             }
         }
+
         for (role, key, _) in ROLES.into_iter().filter(|(role, ..)| !self.has(*role)) {
-            let mut found = candidates(raw, role);
-            found.retain(|name| !roles.contains_key(*name));
-            let Some((chosen, others)) = found.split_first() else { continue };
+            let mut matches = candidates(raw, role);
+            matches.retain(|name| !roles.contains_key(*name));
+            let Some((chosen, alternatives)) = matches.split_first() else { continue };
+
             let texts = |name: &str| raw.columns[name].iter().map(|cell| cell.text.trim());
-            if let Some(other) = others.iter().find(|other| !texts(other).eq(texts(chosen))) {
+            if let Some(other) = alternatives.iter().find(|other| !texts(other).eq(texts(chosen))) {
                 warnings.push(format!(
                     "`{chosen}` and `{other}` could both be {key}, and they differ; `{chosen}` is \
                      used. Choose one with `columns: {{ {key}: NAME }}`"
@@ -120,9 +124,11 @@ impl<'a> Mapping<'a> {
             }
             roles.insert((*chosen).clone(), role);
         }
+
         if !roles.values().any(|role| *role == Role::Id) {
             if !raw.columns.contains_key(INDEX_COLUMN) {
-                let (file, columns) = (raw.file.clone(), raw.column_names());
+                let file = raw.file.clone();
+                let columns = raw.column_names();
                 return Err(ResultsError::NoId { file, columns });
             }
             warnings.push(
@@ -139,9 +145,9 @@ impl<'a> Mapping<'a> {
 /// Returns the columns with one of the role's conventional names; lower-case names come first.
 fn candidates(raw: &RawTable, role: Role) -> Vec<&String> {
     let names = ROLES[role as usize].2;
-    let mut found: Vec<&String> = names.iter().flat_map(|name| spellings(raw, name)).collect();
-    found.sort_by_key(|column| !names.contains(&column.as_str()));
-    found
+    let mut matches: Vec<&String> = names.iter().flat_map(|name| spellings(raw, name)).collect();
+    matches.sort_by_key(|column| !names.contains(&column.as_str()));
+    matches
 }
 
 /// Returns the columns with this name in any letter case, starting with an exact match.

@@ -25,7 +25,7 @@ pub(super) struct SourceFile {
     pub(super) errors: Vec<bool>,
     /// Whether the file has no metric of its own. Its rows lack the metrics of the other files,
     /// instead of belonging to another test.
-    pub(super) is_bare: bool,
+    pub(super) has_no_metrics: bool,
     pub(super) has_index_ids: bool,
 }
 
@@ -42,8 +42,8 @@ pub(super) struct Column {
 
 impl Column {
     /// Returns `None` if the row's file does not have the column.
-    pub(super) fn get(&self, at: RowRef) -> Option<Cell<'_>> {
-        self.parts.get(&at.file).map(|(_, cells)| cells.get(at.row as usize))
+    pub(super) fn get(&self, row_ref: RowRef) -> Option<Cell<'_>> {
+        self.parts.get(&row_ref.file).map(|(_, cells)| cells.get(row_ref.row as usize))
     }
 
     /// Returns all cells, file by file.
@@ -79,49 +79,61 @@ impl Rows {
         self.example_starts[example] as usize..self.example_starts[example + 1] as usize
     }
 
-    pub(super) fn of_answer(&self, answer: usize) -> &[RowRef] {
-        self.of_answers(answer..answer + 1)
+    pub(super) fn answer_rows(&self, answer: usize) -> &[RowRef] {
+        self.rows_of_answers(answer..answer + 1)
     }
 
-    pub(super) fn of_example(&self, example: usize) -> &[RowRef] {
-        self.of_answers(self.answers(example))
+    pub(super) fn example_rows(&self, example: usize) -> &[RowRef] {
+        self.rows_of_answers(self.answers(example))
     }
 
-    fn of_answers(&self, answers: Range<usize>) -> &[RowRef] {
+    fn rows_of_answers(&self, answers: Range<usize>) -> &[RowRef] {
         let start = |answer: usize| self.answer_starts[answer] as usize;
         &self.order[start(answers.start)..start(answers.end)]
     }
 
-    pub(super) fn file(&self, at: RowRef) -> &SourceFile {
-        &self.files[at.file as usize]
+    pub(super) fn file(&self, row_ref: RowRef) -> &SourceFile {
+        &self.files[row_ref.file as usize]
     }
 
-    pub(super) fn is_error(&self, at: RowRef) -> bool {
-        self.file(at).errors[at.row as usize]
+    pub(super) fn is_error(&self, row_ref: RowRef) -> bool {
+        self.file(row_ref).errors[row_ref.row as usize]
     }
 
     /// Returns an answer's cell and whether it is in an error row, or `None` if the answer is not
     /// expected to have the column.
-    pub(super) fn source<'a>(&self, column: &'a Column, answer: usize) -> Option<(Cell<'a>, bool)> {
-        let rows = self.of_answer(answer);
-        let own = rows.iter().filter_map(|at| Some((column.get(*at)?, self.is_error(*at))));
-        own.min_by_key(|(cell, is_error)| (*is_error || cell.is_blank(), !is_error)).or_else(|| {
-            let is_bare = |at: &RowRef| self.file(*at).is_bare;
-            let crashed = rows.iter().any(|at| is_bare(at) && self.is_error(*at));
-            (crashed || rows.iter().all(is_bare)).then_some((Cell::null(), crashed))
-        })
+    pub(super) fn answer_cell<'a>(
+        &self,
+        column: &'a Column,
+        answer: usize,
+    ) -> Option<(Cell<'a>, bool)> {
+        let rows = self.answer_rows(answer);
+        let cells = rows
+            .iter()
+            .filter_map(|row_ref| Some((column.get(*row_ref)?, self.is_error(*row_ref))));
+        cells.min_by_key(|(cell, is_error)| (*is_error || cell.is_blank(), !is_error)).or_else(
+            || {
+                let has_no_metrics = |row_ref: &RowRef| self.file(*row_ref).has_no_metrics;
+                let has_crashed =
+                    rows.iter().any(|row_ref| has_no_metrics(row_ref) && self.is_error(*row_ref));
+                (has_crashed || rows.iter().all(has_no_metrics))
+                    .then_some((Cell::null(), has_crashed))
+            },
+        )
     }
 
     /// Returns the one value that `read` finds in an example's rows, or fails if they disagree.
-    pub(super) fn constant<'a, T: PartialEq>(
+    pub(super) fn constant_value<'a, T: PartialEq>(
         &self,
         column: &'a Column,
-        (example, id): (usize, &str),
+        example: usize,
+        id: &str,
         read: impl Fn(Cell<'a>) -> Option<T>,
     ) -> Result<Option<T>, ResultsError> {
-        let cells = self.of_example(example).iter().filter_map(|at| column.get(*at));
+        let cells = self.example_rows(example).iter().filter_map(|row_ref| column.get(*row_ref));
         let mut values = cells.filter_map(|cell| Some((cell, read(cell)?)));
         let Some((first, value)) = values.next() else { return Ok(None) };
+
         match values.find(|(_, other)| *other != value) {
             None => Ok(Some(value)),
             Some((second, _)) => Err(ResultsError::Disagreement {
@@ -135,14 +147,17 @@ impl Rows {
 
     /// Removes the examples that `keep` does not flag.
     pub(super) fn retain(&mut self, keep: &[bool]) {
-        let (mut order, mut answer_starts, mut example_starts) = (Vec::new(), vec![0], vec![0]);
+        let mut order = Vec::new();
+        let mut answer_starts = vec![0];
+        let mut example_starts = vec![0];
         for example in self.examples().filter(|example| keep[*example]) {
             for answer in self.answers(example) {
-                order.extend(self.of_answer(answer));
+                order.extend(self.answer_rows(answer));
                 answer_starts.push(order.len() as u32);
             }
             example_starts.push(answer_starts.len() as u32 - 1);
         }
+
         self.order = order;
         self.answer_starts = answer_starts;
         self.example_starts = example_starts;
@@ -151,15 +166,15 @@ impl Rows {
     /// Names the files of these rows, for a message.
     pub(super) fn file_names<'a>(&self, rows: impl IntoIterator<Item = &'a RowRef>) -> String {
         const SHOWN_MAX: usize = 5;
-        let files: BTreeSet<u32> = rows.into_iter().map(|at| at.file).collect();
+        let files: BTreeSet<u32> = rows.into_iter().map(|row_ref| row_ref.file).collect();
         let name = |file: &u32| self.files[*file as usize].name.as_str();
         let shown: Vec<&str> = files.iter().take(SHOWN_MAX).map(name).collect();
         format!("{}{}", shown.join(", "), if files.len() > SHOWN_MAX { ", …" } else { "" })
     }
 
     /// Quotes a cell and says where it is, for a message.
-    pub(super) fn quote(&self, column: &Column, at: RowRef) -> String {
-        let text = column.get(at).map_or("", |cell| cell.text.trim());
-        format!("{} in {}, row {}", quote_cell(text), self.file(at).name, at.row + 1)
+    pub(super) fn quote(&self, column: &Column, row_ref: RowRef) -> String {
+        let text = column.get(row_ref).map_or("", |cell| cell.text.trim());
+        format!("{} in {}, row {}", quote_cell(text), self.file(row_ref).name, row_ref.row + 1)
     }
 }

@@ -1,7 +1,7 @@
 //! Derives metrics from `y_score` and from the probabilities of several classes.
 
 use super::cell::{Cell, CellKind};
-use super::columns::{Survey, class_of};
+use super::columns::{CellCounts, class_of};
 use super::derive::{Derivation, numbers};
 use super::error::{format_first_five_ids, quote_cell};
 use super::predictions::Labels;
@@ -17,131 +17,150 @@ const SUM_TOLERANCE: f64 = 0.0101;
 type Scores = Vec<(u32, Vec<f64>)>;
 
 pub(super) fn derive<'a>(
-    work: &mut Derivation<'a>,
+    derivation: &mut Derivation<'a>,
     score: Option<&'a Column>,
     probabilities: &[&'a Column],
 ) {
-    let Some(truth) = work.predictions.truth.take() else {
+    let Some(truth) = derivation.predictions.truth.take() else {
         let unused = score.or(probabilities.first().copied());
-        work.warnings.extend(unused.map(|column| no_metric(column, "the targets are not classes")));
+        derivation
+            .warnings
+            .extend(unused.map(|column| no_metric_warning(column, "the targets are not classes")));
         return;
     };
+
     if let Some(column) = score {
-        from_score(work, &truth, column);
+        from_score(derivation, &truth, column);
     }
     match probabilities {
         [] => {}
-        [only] => work.warnings.push(no_metric(
-            only,
+        [column] => derivation.warnings.push(no_metric_warning(
+            column,
             "write a proba_ column for every class, or name the probability of class 1 y_score",
         )),
-        _ => from_probabilities(work, &truth, probabilities),
+        _ => from_probabilities(derivation, &truth, probabilities),
     }
-    work.predictions.truth = Some(truth);
+    derivation.predictions.truth = Some(truth);
 }
 
-fn no_metric(column: &Column, reason: &str) -> String {
+fn no_metric_warning(column: &Column, reason: &str) -> String {
     format!("`{}` yields no metric: {reason}", column.name)
 }
 
-fn from_score<'a>(work: &mut Derivation<'a>, truth: &Labels, column: &'a Column) {
-    let classes = work.index.names(truth, work.truth.len());
+fn from_score<'a>(derivation: &mut Derivation<'a>, truth: &Labels, column: &'a Column) {
+    let classes = derivation.index.names(truth, derivation.truth.len());
     let negative = if classes.contains(&"-1") { "-1" } else { "0" };
-    if work.predictions.multi_label || classes.iter().any(|class| ![negative, "1"].contains(class))
+    if derivation.predictions.multi_label
+        || classes.iter().any(|class| ![negative, "1"].contains(class))
     {
         let reason = format!(
             "it scores class 1 of the classes 0 and 1, but the targets have {}; write 0 and 1, or \
              a proba_CLASS column for each class",
             format_first_five_ids(classes)
         );
-        return work.warnings.push(no_metric(column, &reason));
+        return derivation.warnings.push(no_metric_warning(column, &reason));
     }
-    let survey = Survey::of(work.rows, column);
-    if !survey.is_numeric() {
-        let objection = survey.objection(work.rows, column);
-        return work.warnings.extend(objection.map(|reason| no_metric(column, &reason)));
+
+    let counts = CellCounts::of(derivation.rows, column);
+    if !counts.is_numeric() {
+        let reason = counts.non_numeric_reason(derivation.rows, column);
+        return derivation.warnings.extend(reason.map(|reason| no_metric_warning(column, &reason)));
     }
-    work.warnings.extend(survey.warning(work.rows, column));
-    let scores = numbers(&work.cells(column));
-    let (negative, positive) = (work.index.number(negative), work.index.number("1"));
+    derivation.warnings.extend(counts.warning(derivation.rows, column));
+
+    let scores = numbers(&derivation.cells(column));
+    let (negative, positive) = (derivation.index.number(negative), derivation.index.number("1"));
     if let Some(score) = scores.iter().find(|score| **score < 0.0 || **score > 1.0) {
-        work.warnings.push(format!(
+        derivation.warnings.push(format!(
             "`{}` has values outside 0 to 1, such as {}, so it yields roc_auc and average_precision, \
              but no `correct`, `brier` or `log_loss`; write probabilities for those",
             column.name,
             quote_cell(&score.to_string())
         ));
     } else {
-        let judge = |row: usize| {
-            let (p, class) = (scores[row], truth.get(row).map(|classes| classes[0]));
-            let of_truth = if class == Some(positive) { p } else { 1.0 - p };
-            let miss = if class == Some(positive) { 1.0 - p } else { p };
-            Judged {
-                predicted: (!p.is_nan()).then_some(if p >= 0.5 { positive } else { negative }),
-                truth: class.filter(|_| !p.is_nan()).map(|class| (class, of_truth, miss * miss)),
+        let outcome_of = |row: usize| {
+            let p = scores[row];
+            if p.is_nan() {
+                return RowOutcome { predicted: None, truth: None };
+            }
+
+            let class = truth.get(row).map(|classes| classes[0]);
+            let p_true = if class == Some(positive) { p } else { 1.0 - p };
+            let p_false = if class == Some(positive) { 1.0 - p } else { p };
+            RowOutcome {
+                predicted: Some(if p >= 0.5 { positive } else { negative }),
+                truth: class.map(|class| (class, p_true, p_false * p_false)),
             }
         };
-        record(work, judge);
+        store_outcomes(derivation, outcome_of);
     }
-    work.predictions.scores = vec![(positive, scores)];
+    derivation.predictions.scores = vec![(positive, scores)];
 }
 
-fn from_probabilities<'a>(work: &mut Derivation<'a>, truth: &Labels, columns: &[&'a Column]) {
-    let known = work.index.names(truth, work.truth.len());
+fn from_probabilities<'a>(derivation: &mut Derivation<'a>, truth: &Labels, columns: &[&'a Column]) {
+    let true_classes = derivation.index.names(truth, derivation.truth.len());
     let class_name = |column: &&Column| {
         let cell = Cell::new(CellKind::Text, class_of(&column.name).unwrap_or_default());
-        let name = work.kind.class(cell);
-        let variant = || known.iter().find(|class| class.eq_ignore_ascii_case(&name));
-        let exact = known.binary_search(&name.as_ref()).ok().map(|index| &known[index]);
+        let name = derivation.kind.class(cell);
+        let variant = || true_classes.iter().find(|class| class.eq_ignore_ascii_case(&name));
+        let exact =
+            true_classes.binary_search(&name.as_ref()).ok().map(|index| &true_classes[index]);
         exact.or_else(variant).map_or_else(|| name.to_string(), |class| (*class).to_owned())
     };
     let names: Vec<String> = columns.iter().map(class_name).collect();
+
     let mut sorted: Vec<&str> = names.iter().map(String::as_str).collect();
     sorted.sort_unstable();
     if let Some(pair) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
         let reason = format!("two proba_ columns name the class {}; keep one", pair[0]);
-        return work.warnings.push(no_metric(columns[0], &reason));
+        return derivation.warnings.push(no_metric_warning(columns[0], &reason));
     }
-    let unscored: Vec<_> = known.iter().filter(|c| sorted.binary_search(c).is_err()).collect();
+
+    let unscored: Vec<_> =
+        true_classes.iter().filter(|class| sorted.binary_search(class).is_err()).collect();
     if !unscored.is_empty() {
-        work.warnings.push(format!(
+        derivation.warnings.push(format!(
             "some classes ({}) have no proba_ column ({}), so their rows have no probability",
             format_first_five_ids(unscored),
             format_first_five_ids(columns.iter().map(|column| &column.name))
         ));
     }
+
     let mut scores = Scores::new();
     for (name, column) in names.iter().zip(columns) {
-        scores.push((work.index.number(name), numbers(&work.cells(column))));
+        scores.push((derivation.index.number(name), numbers(&derivation.cells(column))));
     }
     // The probabilities of multi-label classes are independent, and yield only set metrics.
-    if !work.predictions.multi_label {
-        normalize(&mut scores, work.warnings);
-        record(work, |row| judge_row(&scores, row, truth.get(row).map(|classes| classes[0])));
+    if !derivation.predictions.multi_label {
+        normalize(&mut scores, derivation.warnings);
+        store_outcomes(derivation, |row| {
+            row_outcome(&scores, row, truth.get(row).map(|classes| classes[0]))
+        });
     }
-    work.predictions.scores = scores;
+    derivation.predictions.scores = scores;
 }
 
 /// Scales down rows that sum to more than 1, which would flatter the log loss. A smaller sum is
 /// kept, because the rest may belong to classes without a column.
 fn normalize(scores: &mut Scores, warnings: &mut Vec<String>) {
-    let (mut outside, mut above, mut below) = (0, 0, 0);
+    let (mut out_of_range, mut sum_above_one, mut sum_below_one) = (0, 0, 0);
     for row in 0..scores[0].1.len() {
         let values = || scores.iter().map(|(_, values)| values[row]);
         let sum: f64 = values().sum();
         if values().any(|p| !p.is_nan() && !(0.0..=1.0).contains(&p)) {
-            outside += 1;
+            out_of_range += 1;
         } else if sum > 1.0 + SUM_TOLERANCE {
-            above += 1;
+            sum_above_one += 1;
             scores.iter_mut().for_each(|(_, values)| values[row] /= sum);
         } else if sum < 1.0 - SUM_TOLERANCE {
-            below += 1;
+            sum_below_one += 1;
         }
     }
+
     for (count, problem) in [
-        (outside, "are outside 0 to 1, and count as missing; write probabilities, not logits"),
-        (above, "sum to more than 1, and were divided by their sum"),
-        (below, "sum to less than 1, and are used as written"),
+        (out_of_range, "are outside 0 to 1, and count as missing; write probabilities, not logits"),
+        (sum_above_one, "sum to more than 1, and were divided by their sum"),
+        (sum_below_one, "sum to less than 1, and are used as written"),
     ] {
         warnings
             .extend((count > 0).then(|| format!("in {count} rows the proba_ columns {problem}")));
@@ -149,35 +168,39 @@ fn normalize(scores: &mut Scores, warnings: &mut Vec<String>) {
 }
 
 /// What a row's probabilities say.
-struct Judged {
+struct RowOutcome {
     /// The most probable class.
     predicted: Option<u32>,
     /// The true class, its probability, and the Brier score.
     truth: Option<(u32, f64, f64)>,
 }
 
-fn judge_row(scores: &Scores, row: usize, truth: Option<u32>) -> Judged {
+fn row_outcome(scores: &Scores, row: usize, truth: Option<u32>) -> RowOutcome {
     let entries = || scores.iter().map(|(class, values)| (*class, values[row]));
     if !entries().all(|(_, p)| (0.0..=1.0).contains(&p)) {
-        return Judged { predicted: None, truth: None };
+        return RowOutcome { predicted: None, truth: None };
     }
+
     // On a tie, take the first maximum, as argmax does.
     let best = entries().reduce(|best, next| if next.1 > best.1 { next } else { best });
-    let square = |(class, p): (u32, f64)| (p - f64::from(u8::from(Some(class) == truth))).powi(2);
-    let of_truth = entries().find(|(class, _)| Some(*class) == truth);
-    Judged {
+    let squared_error =
+        |(class, p): (u32, f64)| (p - f64::from(u8::from(Some(class) == truth))).powi(2);
+    let true_entry = entries().find(|(class, _)| Some(*class) == truth);
+    RowOutcome {
         predicted: best.map(|(class, _)| class),
-        truth: of_truth.map(|(class, p)| (class, p, entries().map(square).sum())),
+        truth: true_entry.map(|(class, p)| (class, p, entries().map(squared_error).sum())),
     }
 }
 
 /// Stores the losses, and the most probable classes unless there are predictions already.
-fn record(work: &mut Derivation<'_>, judge: impl Fn(usize) -> Judged) {
+fn store_outcomes(derivation: &mut Derivation<'_>, outcome_of: impl Fn(usize) -> RowOutcome) {
     let (mut correct, mut brier, mut loss) = (Vec::new(), Vec::new(), Vec::new());
     let mut labels = Labels::default();
-    for Judged { predicted, truth } in (0..work.truth.len()).map(judge) {
+    for RowOutcome { predicted, truth } in (0..derivation.truth.len()).map(outcome_of) {
         labels.push(predicted.as_ref().map(std::slice::from_ref));
-        correct.push(truth.map_or(f64::NAN, |(c, ..)| f64::from(u8::from(predicted == Some(c)))));
+        correct.push(
+            truth.map_or(f64::NAN, |(class, ..)| f64::from(u8::from(predicted == Some(class)))),
+        );
         brier.push(truth.map_or(f64::NAN, |(.., brier)| brier));
         loss.push(
             truth.map_or(f64::NAN, |(_, p, _)| {
@@ -185,8 +208,9 @@ fn record(work: &mut Derivation<'_>, judge: impl Fn(usize) -> Judged) {
             }),
         );
     }
-    work.values.entry("correct").or_insert(correct);
-    work.values.extend([("brier", brier), ("log_loss", loss)]);
-    work.predictions.predicted.get_or_insert(labels);
-    work.no_correct = None;
+
+    derivation.values.entry("correct").or_insert(correct);
+    derivation.values.extend([("brier", brier), ("log_loss", loss)]);
+    derivation.predictions.predicted.get_or_insert(labels);
+    derivation.no_correct_reason = None;
 }

@@ -13,15 +13,16 @@ use super::rows::{Column, Rows};
 const VALUES_MAX: usize = 1000;
 const BYTES_MAX: usize = 256;
 
-/// Returns a function that spells the column's cells. Text is kept as written; numbers and booleans
-/// get one spelling, whichever library wrote them.
-pub(super) fn speller(column: &Column) -> for<'a> fn(Cell<'a>) -> Cow<'a, str> {
-    match column.cells().all(|(_, cell)| cell.number().is_some()) {
-        true => |cell| text_label(cell).unwrap_or_default(),
-        false => |cell| match cell.kind {
+/// Returns a function that formats the column's cells. Text is kept as written; numbers and
+/// booleans get one spelling, whichever library wrote them.
+pub(super) fn cell_formatter(column: &Column) -> for<'a> fn(Cell<'a>) -> Cow<'a, str> {
+    if column.cells().all(|(_, cell)| cell.number().is_some()) {
+        |cell| text_label(cell).unwrap_or_default()
+    } else {
+        |cell| match cell.kind {
             CellKind::Number => text_label(cell).unwrap_or_default(),
             _ => cell.trimmed().into(),
-        },
+        }
     }
 }
 
@@ -30,9 +31,9 @@ fn values<'a>(
     rows: &'a Rows,
     column: &'a Column,
 ) -> impl Iterator<Item = Result<Cow<'a, str>, &'static str>> {
-    let spell = speller(column);
-    let read = move |cell| Some(spell(cell)).filter(|text| !text.is_empty());
-    rows.examples().map(move |example| match rows.constant(column, (example, ""), read) {
+    let format_cell = cell_formatter(column);
+    let read = move |cell| Some(format_cell(cell)).filter(|text| !text.is_empty());
+    rows.examples().map(move |example| match rows.constant_value(column, example, "", read) {
         Err(_) => Err("differs between the rows of an example"),
         Ok(Some(value)) if value.len() > BYTES_MAX => Err("long text"),
         Ok(value) => Ok(value.unwrap_or_default()),

@@ -53,14 +53,14 @@ pub struct Metric {
     pub origin: Origin,
     /// Flags the examples from files without this metric, which belong to a different test. Empty
     /// if there are none.
-    pub(crate) unasked: Vec<bool>,
+    pub(crate) uncovered: Vec<bool>,
 }
 
 impl Metric {
-    pub(super) fn new(values: Vec<f64>, origin: Origin, unasked: Vec<bool>) -> Self {
-        let binary = values.iter().all(|v| v.is_nan() || *v == 0.0 || *v == 1.0);
-        let unasked = if unasked.contains(&true) { unasked } else { Vec::new() };
-        Self { values, binary, origin, unasked }
+    pub(super) fn new(values: Vec<f64>, origin: Origin, uncovered: Vec<bool>) -> Self {
+        let binary = values.iter().all(|value| value.is_nan() || *value == 0.0 || *value == 1.0);
+        let uncovered = if uncovered.contains(&true) { uncovered } else { Vec::new() };
+        Self { values, binary, origin, uncovered }
     }
 
     /// Returns whether `other` has a value that this metric lacks, or that differs beyond rounding.
@@ -71,7 +71,7 @@ impl Metric {
 
     /// Returns whether the example at this index is expected to have the metric.
     pub fn is_asked(&self, example: usize) -> bool {
-        !self.unasked.get(example).copied().unwrap_or(false)
+        !self.uncovered.get(example).copied().unwrap_or(false)
     }
 }
 
@@ -144,7 +144,7 @@ impl Table {
 
     /// Names the files that these examples came from, for a message.
     pub(crate) fn files_of(&self, examples: &[usize]) -> String {
-        self.rows.file_names(examples.iter().flat_map(|example| self.rows.of_example(*example)))
+        self.rows.file_names(examples.iter().flat_map(|example| self.rows.example_rows(*example)))
     }
 
     /// Returns an example's cells as its files wrote them, by column name, without the ID. If it has
@@ -152,10 +152,10 @@ impl Table {
     pub fn cells(&self, example: usize) -> BTreeMap<String, String> {
         let mut cells = BTreeMap::new();
         for column in &self.rows.columns {
-            let rows = self.rows.of_example(example).iter();
-            let found = rows.filter_map(|at| Some((at, column.get(*at)?)));
-            if let Some((at, cell)) = found.min_by_key(|(_, cell)| cell.is_blank()) {
-                cells.insert(column.parts[&at.file].0.clone(), cell.text.to_owned());
+            let rows = self.rows.example_rows(example).iter();
+            let row_cells = rows.filter_map(|row_ref| Some((row_ref, column.get(*row_ref)?)));
+            if let Some((row_ref, cell)) = row_cells.min_by_key(|(_, cell)| cell.is_blank()) {
+                cells.insert(column.parts[&row_ref.file].0.clone(), cell.text.to_owned());
             }
         }
         cells
@@ -171,7 +171,10 @@ impl Table {
         self.slices.get_or_init(|| {
             let values = |(name, (index, _)): (&String, &(usize, usize))| {
                 let column = slices::categories(&self.rows, &self.rows.columns[*index]).ok()?;
-                Some((name.clone(), (0..self.len()).map(|e| column.get(e).to_owned()).collect()))
+                Some((
+                    name.clone(),
+                    (0..self.len()).map(|example| column.get(example).to_owned()).collect(),
+                ))
             };
             self.slice_columns.iter().filter_map(values).collect()
         })

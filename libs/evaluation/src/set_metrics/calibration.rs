@@ -5,7 +5,7 @@ use std::f64::consts::TAU;
 
 use statrs::function::erf::erfc;
 
-use super::rows::{Mass, Row, Rows};
+use super::rows::{Row, Rows, WeightedSum};
 use super::{SetMetricError, SetScore, classes, unsuitable};
 
 const BINS: usize = 10;
@@ -28,24 +28,25 @@ pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
         let bin = (1..BINS).filter(|&edge| confidence > edge as f64 / BINS as f64).count();
         (bin, f64::from(rows.truth(row) == [class]) - confidence)
     };
-    let mut gaps = [Mass::default(); BINS];
+    let mut gaps = [WeightedSum::default(); BINS];
     for row in rows.iter() {
         let (bin, residual) = residual(row);
         gaps[bin].add_times(row, residual);
     }
+
     let total = rows.total();
     let value = gaps.iter().map(|gap| gap.sum.abs()).sum::<f64>() / total.sum;
     let influence = rows.influence(|row| {
         let (bin, residual) = residual(row);
         (gaps[bin].sum.signum() * residual - value) / total.sum
     });
-    let bias = gaps.iter().map(noise).sum::<f64>() / total.sum;
+    let bias = gaps.iter().map(noise_bias).sum::<f64>() / total.sum;
     Ok(SetScore { value, influence, step: total.step(), bias: bias.min(value) })
 }
 
 /// Returns E|X| - |μ| for a bin's gap X ~ N(μ, σ²). The observed gap overstates |μ| for the same
 /// reason, so 2σ is subtracted from it first.
-fn noise(gap: &Mass) -> f64 {
+fn noise_bias(gap: &WeightedSum) -> f64 {
     let sigma = gap.squares().sqrt();
     if sigma == 0.0 {
         return 0.0;
@@ -69,6 +70,7 @@ fn require_probabilities(rows: &Rows<'_>) -> Result<(), SetMetricError> {
             )));
         }
     }
+
     match rows.iter().flat_map(|row| rows.truth(row)).find(|&&class| !is_scored[class as usize]) {
         Some(&class) => Err(classes::unscored(predictions, class as usize)),
         None => Ok(()),

@@ -8,8 +8,9 @@ use crate::results::{Predictions, format_first_five_ids, quote_cells};
 /// Returns whether each row has one label, and the labels are 0 and 1, or -1 and 1.
 pub(super) fn is_binary(predictions: &Predictions) -> bool {
     let Predictions { classes, multi_label, .. } = predictions;
-    let all_are = |negative: &str| classes.iter().all(|class| class == negative || class == "1");
-    !multi_label && (all_are("0") || all_are("-1"))
+    let has_only_one_and =
+        |negative: &str| classes.iter().all(|class| class == negative || class == "1");
+    !multi_label && (has_only_one_and("0") || has_only_one_and("-1"))
 }
 
 /// Returns the one class that `average` selects, or `None` if it combines several.
@@ -18,7 +19,7 @@ pub(super) fn selected(
     metric: &str,
     average: &Average,
 ) -> Result<Option<usize>, SetMetricError> {
-    let known = || quote_cells(&predictions.classes);
+    let class_list = || quote_cells(&predictions.classes);
     let name = match average {
         Average::Macro | Average::Micro | Average::Weighted => return Ok(None),
         Average::Class(name) => name,
@@ -27,10 +28,11 @@ pub(super) fn selected(
             return Err(unsuitable(format!(
                 "`{metric}` needs one label per row, 0 or 1, but the classes are {}; use \
                  `{metric}_macro`, or `{metric}:CLASS` for one class",
-                known()
+                class_list()
             )));
         }
     };
+
     let find = |name: &str| predictions.classes.iter().position(|class| class == name);
     match find(name).or_else(|| find(as_digit(name))) {
         Some(class) => Ok(Some(class)),
@@ -38,7 +40,7 @@ pub(super) fn selected(
         None => Err(unsuitable(format!(
             "there is no class {}; the classes are {}",
             format_first_five_ids([name]),
-            known()
+            class_list()
         ))),
     }
 }
@@ -103,15 +105,15 @@ fn require_truth(predictions: &Predictions) -> Result<(), SetMetricError> {
     Ok(())
 }
 
-/// Refuses rows with lists of labels, and suggests the metric `instead`.
+/// Refuses rows with lists of labels, and suggests the metric `alternative`.
 pub(super) fn require_single_label(
     predictions: &Predictions,
     metric: &str,
-    instead: &str,
+    alternative: &str,
 ) -> Result<(), SetMetricError> {
     if predictions.multi_label {
         return Err(unsuitable(format!(
-            "`{metric}` needs one label per row, but the rows have lists; use `{instead}`"
+            "`{metric}` needs one label per row, but the rows have lists; use `{alternative}`"
         )));
     }
     Ok(())

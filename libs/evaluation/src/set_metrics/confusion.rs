@@ -1,14 +1,14 @@
 //! The weighted counts of each class, and the most harmful predictions for error rows.
 
-use super::rows::{Mass, Rows};
+use super::rows::{Rows, WeightedSum};
 
 /// The weight of the rows that concern one class.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ClassCounts {
     /// The rows that have the class, error rows included.
-    pub(super) truth: Mass,
+    pub(super) truth: WeightedSum,
     /// The rows that predict the class.
-    pub(super) predicted: Mass,
+    pub(super) predicted: WeightedSum,
     /// The rows that have the class and predict it.
     pub(super) hits: f64,
     /// The error rows that do not have the class, and so could be its false positives.
@@ -26,7 +26,7 @@ pub(super) struct Confusion {
 impl Confusion {
     pub(super) fn new(rows: &Rows<'_>) -> Self {
         let mut classes = vec![ClassCounts::default(); rows.predictions.classes.len()];
-        let mut own_errors = vec![0.0; classes.len()];
+        let mut errors_by_class = vec![0.0; classes.len()];
         let (mut error_weight, mut error_rows) = (0.0, 0);
         for row in rows.iter() {
             let truth = rows.truth(row);
@@ -42,11 +42,12 @@ impl Confusion {
             if rows.is_error(row) {
                 error_weight += row.weight;
                 error_rows += 1;
-                truth.iter().for_each(|&class| own_errors[class as usize] += row.weight);
+                truth.iter().for_each(|&class| errors_by_class[class as usize] += row.weight);
             }
         }
-        for (class, own) in classes.iter_mut().zip(own_errors) {
-            class.other_errors = (error_weight - own).max(0.0);
+
+        for (class, class_errors) in classes.iter_mut().zip(errors_by_class) {
+            class.other_errors = (error_weight - class_errors).max(0.0);
         }
         Self { classes, error_weight, error_rows }
     }
@@ -56,35 +57,39 @@ impl Confusion {
     ///
     /// One fixed class would not do: a model could then gain by crashing where it would have made a
     /// more harmful mistake. The metrics are convex in each class's false positives, so at their
-    /// minimum the marginal harm is level. `line` gives a class's `(slope, offset)` such that it
+    /// minimum the marginal harm is equal. `line` gives a class's `(slope, offset)` such that it
     /// gets `slope * level - offset`, within 0 and its `other_errors`.
     pub(super) fn spread_errors(&self, line: impl Fn(usize) -> (f64, f64)) -> Vec<f64> {
         if self.error_rows == 0 {
             return vec![0.0; self.classes.len()];
         }
+
         let lines: Vec<(f64, f64, f64)> = (0..self.classes.len())
             .map(|class| (line(class), self.classes[class].other_errors))
-            .map(|((slope, offset), most)| (slope, offset, most))
+            .map(|((slope, offset), capacity)| (slope, offset, capacity))
             .collect();
         let shares = |level: f64| {
-            lines
-                .iter()
-                .map(move |(slope, offset, most)| (slope * level - offset).clamp(0.0, *most))
+            lines.iter().map(move |(slope, offset, capacity)| {
+                (slope * level - offset).clamp(0.0, *capacity)
+            })
         };
-        let filled = |level: f64| shares(level).sum::<f64>();
-        let mut bends: Vec<f64> = lines
+        let total_at = |level: f64| shares(level).sum::<f64>();
+
+        let mut breakpoints: Vec<f64> = lines
             .iter()
             .filter(|(slope, ..)| *slope > 0.0)
-            .flat_map(|(slope, offset, most)| [offset / slope, (offset + most) / slope])
+            .flat_map(|(slope, offset, capacity)| [offset / slope, (offset + capacity) / slope])
             .chain([0.0])
             .collect();
-        bends.sort_unstable_by(f64::total_cmp);
-        let next = bends.partition_point(|&level| filled(level) < self.error_weight);
-        let low = bends[next.saturating_sub(1)];
-        let level = match bends.get(next) {
+        breakpoints.sort_unstable_by(f64::total_cmp);
+
+        let next = breakpoints.partition_point(|&level| total_at(level) < self.error_weight);
+        let low = breakpoints[next.saturating_sub(1)];
+        let level = match breakpoints.get(next) {
             Some(&high) if high > low => {
-                let part = (self.error_weight - filled(low)) / (filled(high) - filled(low));
-                low + part * (high - low)
+                let fraction =
+                    (self.error_weight - total_at(low)) / (total_at(high) - total_at(low));
+                low + fraction * (high - low)
             }
             _ => low,
         };
@@ -94,13 +99,13 @@ impl Confusion {
 
 /// The two largest of one value per class.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Largest {
+pub(super) struct TopTwo {
     class: usize,
     first: f64,
     second: f64,
 }
 
-impl Largest {
+impl TopTwo {
     pub(super) fn of(values: impl Iterator<Item = f64>) -> Self {
         let mut largest = Self { class: 0, first: f64::NEG_INFINITY, second: f64::NEG_INFINITY };
         for (class, value) in values.enumerate() {

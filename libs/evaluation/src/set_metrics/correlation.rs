@@ -1,6 +1,6 @@
 //! Matthews correlation coefficient, for any number of classes.
 
-use super::confusion::{ClassCounts, Confusion, Largest};
+use super::confusion::{ClassCounts, Confusion, TopTwo};
 use super::rows::Rows;
 use super::{SetMetricError, SetScore, classes, undefined};
 
@@ -17,40 +17,46 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     classes::require_labels(rows.predictions)?;
     classes::require_single_label(rows.predictions, "mcc", "f1_macro")?;
     rows.require_any()?;
+
     let confusion = Confusion::new(rows);
     let counts = &confusion.classes;
     let truth: Vec<f64> = counts.iter().map(|class| class.truth.sum).collect();
-    let (total, truth_variance) = (truth.iter().sum::<f64>(), variance(&truth));
+    let total = truth.iter().sum::<f64>();
+    let truth_variance = variance(&truth);
     if truth_variance <= 0.0 {
         return Err(undefined("all examples have the same class"));
     }
 
-    let (first, second) = most_negative(&confusion).unwrap_or_else(|| {
-        let first = largest_except(&truth, None);
-        (first, largest_except(&truth, Some(first)))
+    let (error_class, fallback_class) = most_negative(&confusion).unwrap_or_else(|| {
+        let error_class = largest_except(&truth, None);
+        (error_class, largest_except(&truth, Some(error_class)))
     });
-    let rival = |class: usize| if class == first { second } else { first };
+    let error_prediction =
+        |class: usize| if class == error_class { fallback_class } else { error_class };
     let mut predicted: Vec<f64> = counts.iter().map(|class| class.predicted.sum).collect();
-    predicted[first] += counts[first].other_errors;
-    predicted[second] += confusion.error_weight - counts[first].other_errors;
+    predicted[error_class] += counts[error_class].other_errors;
+    predicted[fallback_class] += confusion.error_weight - counts[error_class].other_errors;
     let hits: f64 = counts.iter().map(|class| class.hits).sum();
     let covariance = hits * total - truth.iter().zip(&predicted).map(|(t, p)| t * p).sum::<f64>();
 
-    let is_spread = covariance > 0.0;
-    let mut spread = predicted.clone();
-    if is_spread {
-        spread = confusion.spread_errors(|class| (1.0, counts[class].predicted.sum));
-        spread.iter_mut().zip(counts).for_each(|(sum, class)| *sum += class.predicted.sum);
+    let spreads_errors = covariance > 0.0;
+    let mut spread_predicted = predicted.clone();
+    if spreads_errors {
+        spread_predicted = confusion.spread_errors(|class| (1.0, counts[class].predicted.sum));
+        spread_predicted
+            .iter_mut()
+            .zip(counts)
+            .for_each(|(sum, class)| *sum += class.predicted.sum);
     }
-    let predicted_variance = variance(&spread);
+    let predicted_variance = variance(&spread_predicted);
 
     let step = (0..counts.len())
         .filter(|&class| truth[class] > 0.0)
         .map(|class| {
-            let unit = counts[class].truth.unit();
+            let typical_weight = counts[class].truth.typical_weight();
             // Constant predictions count as having the variance that one exception would give.
-            let scale = (truth_variance * predicted_variance.max(unit * total)).sqrt();
-            unit * (total - truth[class] + truth[rival(class)]) / scale
+            let scale = (truth_variance * predicted_variance.max(typical_weight * total)).sqrt();
+            typical_weight * (total - truth[class] + truth[error_prediction(class)]) / scale
         })
         .fold(0.0, f64::max)
         .min(2.0);
@@ -60,16 +66,24 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
 
     let scale = (truth_variance * predicted_variance).sqrt();
     let value = covariance / scale;
-    let smallest = Largest::of(spread.iter().map(|sum| -sum));
+    let smallest = TopTwo::of(spread_predicted.iter().map(|sum| -sum));
     let influence = rows.influence(|row| {
-        let own = rows.truth(row).first().map_or(first, |&class| class as usize);
-        let guess = rows.predicted(row).first().map_or(rival(own), |&class| class as usize);
-        let guessed =
-            if is_spread && rows.is_error(row) { -smallest.except(own) } else { spread[guess] };
-        let by_covariance = f64::from(own == guess) * total + hits - truth[guess] - predicted[own];
-        let by_scale =
-            (total - truth[own]) / truth_variance + (total - guessed) / predicted_variance;
-        by_covariance / scale - value * by_scale
+        let true_class = rows.truth(row).first().map_or(error_class, |&class| class as usize);
+        let predicted_class = rows
+            .predicted(row)
+            .first()
+            .map_or(error_prediction(true_class), |&class| class as usize);
+        let predicted_weight = if spreads_errors && rows.is_error(row) {
+            -smallest.except(true_class)
+        } else {
+            spread_predicted[predicted_class]
+        };
+        let covariance_derivative = f64::from(true_class == predicted_class) * total + hits
+            - truth[predicted_class]
+            - predicted[true_class];
+        let scale_derivative = (total - truth[true_class]) / truth_variance
+            + (total - predicted_weight) / predicted_variance;
+        covariance_derivative / scale - value * scale_derivative
     });
     Ok(SetScore { value: value.clamp(-1.0, 1.0), influence, step, bias: 0.0 })
 }
@@ -82,15 +96,20 @@ fn most_negative(confusion: &Confusion) -> Option<(usize, usize)> {
     if confusion.error_rows == 0 {
         return None;
     }
+
     let counts = &confusion.classes;
     let sum = |term: fn(&ClassCounts) -> f64| counts.iter().map(term).sum::<f64>();
     let total = sum(|class| class.truth.sum);
-    let covariance = sum(|class| class.hits) * total - sum(|c| c.truth.sum * c.predicted.sum);
+    let covariance =
+        sum(|class| class.hits) * total - sum(|class| class.truth.sum * class.predicted.sum);
     let variance = total * total - sum(|class| class.predicted.sum * class.predicted.sum);
-    let scaled = |&(first, second): &(usize, usize)| {
+    let scaled_coefficient = |&(error_class, fallback_class): &(usize, usize)| {
         let (mut covariance, mut variance) = (covariance, variance);
-        let most = counts[first].other_errors;
-        for (class, extra) in [(first, most), (second, confusion.error_weight - most)] {
+        let errors_of_others = counts[error_class].other_errors;
+        for (class, extra) in [
+            (error_class, errors_of_others),
+            (fallback_class, confusion.error_weight - errors_of_others),
+        ] {
             covariance -= extra * counts[class].truth.sum;
             variance -= extra * (2.0 * counts[class].predicted.sum + extra);
         }
@@ -99,14 +118,15 @@ fn most_negative(confusion: &Confusion) -> Option<(usize, usize)> {
     };
 
     let size = |class: usize| counts[class].truth.sum + counts[class].predicted.sum;
-    let mut largest: Vec<usize> = (0..counts.len()).collect();
-    largest.sort_by(|&a, &b| size(b).total_cmp(&size(a)));
-    largest.truncate(SEARCHED_CLASSES);
-    let pairs =
-        largest.iter().flat_map(|&first| largest.iter().map(move |&second| (first, second)));
+    let mut largest_classes: Vec<usize> = (0..counts.len()).collect();
+    largest_classes.sort_by(|&a, &b| size(b).total_cmp(&size(a)));
+    largest_classes.truncate(SEARCHED_CLASSES);
+    let pairs = largest_classes.iter().flat_map(|&error_class| {
+        largest_classes.iter().map(move |&fallback_class| (error_class, fallback_class))
+    });
     pairs
-        .filter(|pair| pair.0 != pair.1 && scaled(pair) < 0.0)
-        .min_by(|a, b| scaled(a).total_cmp(&scaled(b)))
+        .filter(|pair| pair.0 != pair.1 && scaled_coefficient(pair) < 0.0)
+        .min_by(|a, b| scaled_coefficient(a).total_cmp(&scaled_coefficient(b)))
 }
 
 /// Returns the squared total minus the sum of squares, in a form that is exactly 0 for one class.

@@ -5,7 +5,7 @@
 
 use runyard_types::Average;
 
-use super::rows::{Mass, Row, Rows};
+use super::rows::{Row, Rows, WeightedSum};
 use super::{SetMetricError, SetScore, classes, undefined};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,8 @@ pub(super) fn score(
     for row in rows.iter() {
         for &class in rows.truth(row) {
             let (count, weight) = &mut support[class as usize];
-            (*count, *weight) = (*count + 1, *weight + row.weight);
+            *count += 1;
+            *weight += row.weight;
         }
     }
     if let Some(class) = selected.filter(|&class| support[class].0 == 0) {
@@ -57,27 +58,31 @@ pub(super) fn score(
 
     // Negated scores rank a class's own rows correctly, but cannot be pooled with other scores.
     let is_pooled = *average == Average::Micro;
-    let sole = classes::sole_scores(predictions).filter(|_| !is_pooled);
-    let mut scored = vec![sole.map(|(_, scores)| (scores, -1.0)); support.len()];
+    let sole_scores = if is_pooled { None } else { classes::sole_scores(predictions) };
+    let mut scores_by_class = vec![sole_scores.map(|(_, scores)| (scores, -1.0)); support.len()];
     for (class, scores) in &predictions.scores {
-        scored[*class as usize] = Some((scores.as_slice(), 1.0));
+        scores_by_class[*class as usize] = Some((scores.as_slice(), 1.0));
     }
+
     // A class of no row or of every row is left out, unless scikit-learn gives it a value: an
     // average precision of 0 or 1, among multi-label classes.
-    let counts_all = predictions.multi_label && curve == Curve::PrecisionRecall;
-    let (mut columns, mut zeros, row_count) = (Vec::new(), 0.0, rows.iter().count());
+    let counts_all_classes = predictions.multi_label && curve == Curve::PrecisionRecall;
+    let mut columns = Vec::new();
+    let mut zero_area_classes = 0.0;
+    let row_count = rows.iter().count();
     for class in selected.map_or(0..support.len(), |class| class..class + 1) {
         let positives = support[class].0;
-        let has_area = positives > 0 && (positives < row_count || counts_all);
-        match scored[class] {
+        let has_area = positives > 0 && (positives < row_count || counts_all_classes);
+        match scores_by_class[class] {
             Some((scores, sign)) if is_pooled || has_area => {
                 columns.push(Column { class: class as u32, scores, sign });
             }
-            Some(_) if counts_all && *average == Average::Macro => zeros += 1.0,
+            Some(_) if counts_all_classes && *average == Average::Macro => zero_area_classes += 1.0,
             None if positives > 0 => return Err(classes::unscored(predictions, class)),
             _ => {}
         }
     }
+
     let positives: usize = columns.iter().map(|column| support[column.class as usize].0).sum();
     if positives == 0 || positives == columns.len() * row_count {
         return Err(undefined("all examples have the same class"));
@@ -88,23 +93,27 @@ pub(super) fn score(
         let (value, step) = area(curve, &columns, rows, 1.0, &mut influence);
         return Ok(SetScore { value: value.min(1.0), influence, step, bias: 0.0 });
     }
+
     let is_weighted = *average == Average::Weighted;
-    let size =
+    let class_weight =
         |column: &Column<'_>| if is_weighted { support[column.class as usize].1 } else { 1.0 };
-    let total = columns.iter().map(size).sum::<f64>() + zeros;
-    let (mut value, mut step, mut areas) = (0.0, 0.0_f64, vec![None; support.len()]);
+    let total = columns.iter().map(class_weight).sum::<f64>() + zero_area_classes;
+    let mut value = 0.0;
+    let mut step = 0.0_f64;
+    let mut areas = vec![None; support.len()];
     for column in &columns {
-        let share = size(column) / total;
-        let (own, own_step) = area(curve, &[*column], rows, share, &mut influence);
-        value += share * own;
-        step = step.max(share * own_step);
-        areas[column.class as usize] = Some(own);
+        let share = class_weight(column) / total;
+        let (class_area, class_step) = area(curve, &[*column], rows, share, &mut influence);
+        value += share * class_area;
+        step = step.max(share * class_step);
+        areas[column.class as usize] = Some(class_area);
     }
+
     if is_weighted {
         // The classes' shares depend on the weights too.
         rows.add_influence(&mut influence, |row| {
-            let own = rows.truth(row).iter().filter_map(|&class| areas[class as usize]);
-            own.map(|own| (own - value) / total).sum()
+            let row_areas = rows.truth(row).iter().filter_map(|&class| areas[class as usize]);
+            row_areas.map(|class_area| (class_area - value) / total).sum()
         });
     }
     Ok(SetScore { value: value.min(1.0), influence, step, bias: 0.0 })
@@ -121,55 +130,56 @@ fn area(
 ) -> (f64, f64) {
     let mut levels = Vec::new();
     for column in columns {
-        let ranked =
+        let positives_with_score =
             rows.iter().filter(|&row| column.is_positive(rows, row) && !rows.is_error(row));
-        levels.extend(ranked.map(|row| column.score(row)));
+        levels.extend(positives_with_score.map(|row| column.score(row)));
     }
     levels.sort_unstable_by(f64::total_cmp);
     levels.dedup();
 
     // Ranks ascend: positive error rows, then the gaps and the levels in turn, then negative error
     // rows. Rows of one rank are tied.
-    let top = 2 * levels.len() + 2;
-    let place = |column: &Column<'_>, row: Row| {
+    let top_rank = 2 * levels.len() + 2;
+    let side_and_rank = |column: &Column<'_>, row: Row| {
         let is_positive = column.is_positive(rows, row);
         if rows.is_error(row) {
-            return (is_positive, if is_positive { 0 } else { top });
+            return (is_positive, if is_positive { 0 } else { top_rank });
         }
         let score = column.score(row);
         let below = levels.partition_point(|&level| level < score);
         (is_positive, 1 + 2 * below + usize::from(levels.get(below) == Some(&score)))
     };
-    let mut ranks = vec![Pair::default(); top + 1];
-    let (mut positives, mut negatives) = (Mass::default(), Mass::default());
+
+    let mut ranks = vec![PerSide::default(); top_rank + 1];
+    let (mut positives, mut negatives) = (WeightedSum::default(), WeightedSum::default());
     for row in rows.iter() {
         for column in columns {
-            let (is_positive, rank) = place(column, row);
+            let (is_positive, rank) = side_and_rank(column, row);
             *ranks[rank].side(is_positive) += row.weight;
             if is_positive { positives.add(row) } else { negatives.add(row) }
         }
     }
 
-    let totals = Pair { positive: positives.sum, negative: negatives.sum };
+    let totals = PerSide { positive: positives.sum, negative: negatives.sum };
     let (value, step) = match curve {
-        Curve::Roc => (roc(&mut ranks, totals), positives.step().max(negatives.step())),
+        Curve::Roc => (roc_area(&mut ranks, totals), positives.step().max(negatives.step())),
         Curve::PrecisionRecall => (average_precision(&mut ranks, totals), positives.step()),
     };
     rows.add_influence(influence, |row| {
-        let places = columns.iter().map(|column| place(column, row));
-        share * places.map(|(is_positive, rank)| *ranks[rank].side(is_positive)).sum::<f64>()
+        let row_ranks = columns.iter().map(|column| side_and_rank(column, row));
+        share * row_ranks.map(|(is_positive, rank)| *ranks[rank].side(is_positive)).sum::<f64>()
     });
     (value, step)
 }
 
 /// One number for the positives and one for the negatives.
 #[derive(Debug, Clone, Copy, Default)]
-struct Pair {
+struct PerSide {
     positive: f64,
     negative: f64,
 }
 
-impl Pair {
+impl PerSide {
     fn side(&mut self, is_positive: bool) -> &mut f64 {
         if is_positive { &mut self.positive } else { &mut self.negative }
     }
@@ -177,8 +187,9 @@ impl Pair {
 
 /// Returns the AUC, and replaces each rank's weights with the derivatives by them, which are
 /// DeLong's placement values, centred and divided by the weight of their side.
-fn roc(ranks: &mut [Pair], totals: Pair) -> f64 {
-    let (mut below, mut area) = (Pair::default(), 0.0);
+fn roc_area(ranks: &mut [PerSide], totals: PerSide) -> f64 {
+    let mut below = PerSide::default();
+    let mut area = 0.0;
     for rank in ranks.iter_mut() {
         let weights = *rank;
         rank.positive = (below.negative + weights.negative / 2.0) / totals.negative;
@@ -188,6 +199,7 @@ fn roc(ranks: &mut [Pair], totals: Pair) -> f64 {
         below.negative += weights.negative;
     }
     area /= totals.positive;
+
     for rank in ranks {
         rank.positive = (rank.positive - area) / totals.positive;
         rank.negative = (rank.negative - area) / totals.negative;
@@ -199,10 +211,11 @@ fn roc(ranks: &mut [Pair], totals: Pair) -> f64 {
 ///
 /// A positive error row is never retrieved, so its precision is 0. As a tie at the lowest score it
 /// would get the precision of the whole set, which can be more than a real score gets.
-fn average_precision(ranks: &mut [Pair], totals: Pair) -> f64 {
-    let (mut above, mut area) = (Pair::default(), 0.0);
+fn average_precision(ranks: &mut [PerSide], totals: PerSide) -> f64 {
+    let mut above = PerSide::default();
+    let mut area = 0.0;
     let mut precisions = vec![0.0; ranks.len()];
-    ranks[0] = Pair::default();
+    ranks[0] = PerSide::default();
     for (rank, precision) in ranks.iter_mut().zip(&mut precisions).skip(1).rev() {
         let weights = std::mem::take(rank);
         above.positive += weights.positive;
@@ -217,7 +230,8 @@ fn average_precision(ranks: &mut [Pair], totals: Pair) -> f64 {
         }
     }
     area /= totals.positive;
-    let mut effect = Pair::default();
+
+    let mut effect = PerSide::default();
     for (rank, precision) in ranks.iter_mut().zip(precisions) {
         effect.positive += rank.positive;
         effect.negative += rank.negative;

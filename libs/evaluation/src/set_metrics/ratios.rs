@@ -3,8 +3,8 @@
 
 use runyard_types::Average;
 
-use super::confusion::{ClassCounts, Confusion, Largest};
-use super::rows::{Mass, Row, Rows};
+use super::confusion::{ClassCounts, Confusion, TopTwo};
+use super::rows::{Row, Rows, WeightedSum};
 use super::{SetMetricError, SetScore, classes, undefined};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl Ratio {
     }
 
     /// Returns the denominator for these weights of true and predicted rows.
-    fn mix(self, truth: f64, predicted: f64) -> f64 {
+    fn denominator(self, truth: f64, predicted: f64) -> f64 {
         match self {
             Self::Precision => predicted,
             Self::Recall => truth,
@@ -33,9 +33,9 @@ impl Ratio {
     }
 
     /// Returns the reciprocal of the effective number of examples in the denominator; 1 for none.
-    fn step(self, truth: &Mass, predicted: &Mass) -> f64 {
-        let size = self.mix(truth.sum, predicted.sum);
-        let squares = self.mix(truth.squares(), predicted.squares());
+    fn step(self, truth: &WeightedSum, predicted: &WeightedSum) -> f64 {
+        let size = self.denominator(truth.sum, predicted.sum);
+        let squares = self.denominator(truth.squares(), predicted.squares());
         if size > 0.0 { (squares / size / size).min(1.0) } else { 1.0 }
     }
 }
@@ -53,6 +53,7 @@ pub(super) fn score(
     classes::require_labels(rows.predictions)?;
     let selected = classes::selected(rows.predictions, ratio.name(), average)?;
     rows.require_any()?;
+
     let confusion = Confusion::new(rows);
     let counts = &confusion.classes;
     if let Some(class) = selected {
@@ -67,10 +68,12 @@ pub(super) fn score(
         }
         return Ok(score);
     }
+
     let support: f64 = counts.iter().map(|class| class.truth.sum).sum();
     if support == 0.0 {
         return Err(undefined("no example has a true label"));
     }
+
     Ok(match average {
         Average::Micro => pooled(ratio, rows),
         Average::Weighted => {
@@ -94,6 +97,7 @@ pub(super) fn balanced_accuracy(rows: &Rows<'_>) -> Result<SetScore, SetMetricEr
     classes::require_labels(rows.predictions)?;
     classes::require_single_label(rows.predictions, "balanced_accuracy", "recall_macro")?;
     rows.require_any()?;
+
     let confusion = Confusion::new(rows);
     let occurs = || confusion.classes.iter().map(|class| f64::from(class.truth.sum > 0.0));
     let count: f64 = occurs().sum();
@@ -107,9 +111,10 @@ pub(super) fn balanced_accuracy(rows: &Rows<'_>) -> Result<SetScore, SetMetricEr
 fn macro_shares(confusion: &Confusion, rows: &Rows<'_>) -> Vec<f64> {
     let occurs = |class: &ClassCounts| class.truth.sum > 0.0 || class.predicted.sum > 0.0;
     let present = confusion.classes.iter().filter(|class| occurs(class)).count();
-    let count = match rows.predictions.multi_label {
-        true => confusion.classes.len(),
-        false => confusion.classes.len().min(present + confusion.error_rows),
+    let count = if rows.predictions.multi_label {
+        confusion.classes.len()
+    } else {
+        confusion.classes.len().min(present + confusion.error_rows)
     };
     confusion.classes.iter().map(|class| f64::from(occurs(class)) / count as f64).collect()
 }
@@ -121,38 +126,43 @@ fn mean(
     confusion: &Confusion,
     rows: &Rows<'_>,
 ) -> (SetScore, Vec<f64>) {
-    let (counts, multi_label) = (&confusion.classes, rows.predictions.multi_label);
-    let (per_truth, per_prediction) = (ratio.mix(1.0, 0.0), ratio.mix(0.0, 1.0));
+    let counts = &confusion.classes;
+    let multi_label = rows.predictions.multi_label;
+    let (per_truth, per_prediction) = (ratio.denominator(1.0, 0.0), ratio.denominator(0.0, 1.0));
     let false_positives = if multi_label || ratio == Ratio::Recall {
         counts.iter().map(|class| class.other_errors).collect()
     } else {
         confusion.spread_errors(|class| {
             let ClassCounts { truth, predicted, hits, .. } = counts[class];
-            ((shares[class] * hits).sqrt(), ratio.mix(truth.sum, predicted.sum) / per_prediction)
+            (
+                (shares[class] * hits).sqrt(),
+                ratio.denominator(truth.sum, predicted.sum) / per_prediction,
+            )
         })
     };
 
     let (mut value, mut step) = (0.0, 0.0_f64);
     // For each class: its ratio, what a hit adds to the value, and what a larger denominator costs.
     let (mut ratios, mut gains, mut costs) = (Vec::new(), Vec::new(), Vec::new());
-    for ((class, share), extra) in counts.iter().zip(shares).zip(false_positives) {
-        let size = ratio.mix(class.truth.sum, class.predicted.sum + extra);
-        let own = divide(class.hits, size);
-        value += share * own;
+    for ((class, share), added_false_positives) in counts.iter().zip(shares).zip(false_positives) {
+        let size = ratio.denominator(class.truth.sum, class.predicted.sum + added_false_positives);
+        let class_ratio = divide(class.hits, size);
+        value += share * class_ratio;
         step = step.max(share * ratio.step(&class.truth, &class.predicted));
-        ratios.push(own);
+        ratios.push(class_ratio);
         gains.push(divide(*share, size));
-        costs.push(divide(share * own, size));
+        costs.push(divide(share * class_ratio, size));
     }
 
-    let (all_costs, largest) = (costs.iter().sum::<f64>(), Largest::of(costs.iter().copied()));
+    let total_cost = costs.iter().sum::<f64>();
+    let largest = TopTwo::of(costs.iter().copied());
     let cost = |classes: &[u32]| classes.iter().map(|&class| costs[class as usize]).sum::<f64>();
     let influence = rows.influence(|row| {
         let truth = rows.truth(row);
         let predicted_cost = match truth {
             _ if !rows.is_error(row) => cost(rows.predicted(row)),
             [class] if !multi_label => largest.except(*class as usize),
-            _ => all_costs - cost(truth),
+            _ => total_cost - cost(truth),
         };
         let gain: f64 = hits(rows, row).map(|class| gains[class]).sum();
         gain - per_truth * cost(truth) - per_prediction * predicted_cost
@@ -164,27 +174,33 @@ fn mean(
 fn pooled(ratio: Ratio, rows: &Rows<'_>) -> SetScore {
     let counts = |row: Row| {
         let truth = rows.truth(row).len();
-        let predicted = match rows.is_error(row) {
-            false => rows.predicted(row).len(),
-            true if rows.predictions.multi_label => rows.predictions.classes.len() - truth,
-            true => 1,
+        let predicted = if !rows.is_error(row) {
+            rows.predicted(row).len()
+        } else if rows.predictions.multi_label {
+            rows.predictions.classes.len() - truth
+        } else {
+            1
         };
         (hits(rows, row).count() as f64, truth as f64, predicted as f64)
     };
-    let (mut all_hits, mut all_truth, mut all_predicted) = (0.0, Mass::default(), Mass::default());
+
+    let mut total_hits = 0.0;
+    let mut total_truth = WeightedSum::default();
+    let mut total_predicted = WeightedSum::default();
     for row in rows.iter() {
         let (hits, truth, predicted) = counts(row);
-        all_hits += row.weight * hits;
-        all_truth.add_times(row, truth);
-        all_predicted.add_times(row, predicted);
+        total_hits += row.weight * hits;
+        total_truth.add_times(row, truth);
+        total_predicted.add_times(row, predicted);
     }
-    let size = ratio.mix(all_truth.sum, all_predicted.sum);
-    let value = divide(all_hits, size);
+
+    let size = ratio.denominator(total_truth.sum, total_predicted.sum);
+    let value = divide(total_hits, size);
     let influence = rows.influence(|row| {
         let (hits, truth, predicted) = counts(row);
-        divide(hits - value * ratio.mix(truth, predicted), size)
+        divide(hits - value * ratio.denominator(truth, predicted), size)
     });
-    SetScore { value, influence, step: ratio.step(&all_truth, &all_predicted), bias: 0.0 }
+    SetScore { value, influence, step: ratio.step(&total_truth, &total_predicted), bias: 0.0 }
 }
 
 /// Returns the classes that the row has and predicts.

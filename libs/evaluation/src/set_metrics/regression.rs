@@ -5,13 +5,15 @@ use super::{SetMetricError, SetScore, undefined, unsuitable};
 
 pub(super) fn rmse(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     let (truth, predicted) = numbers(rows, "rmse")?;
-    let error = |row: Row| (predicted[row.index()] - truth[row.index()]).powi(2);
+    let squared_error = |row: Row| (predicted[row.index()] - truth[row.index()]).powi(2);
     let total = rows.total().sum;
-    let mean = weighted_sum(rows, error) / total;
+    let mean = weighted_sum(rows, squared_error) / total;
     let value = mean.sqrt();
-    let influence = match value > 0.0 {
-        true => rows.influence(|row| (error(row) - mean) / (2.0 * value * total)),
-        false => rows.no_influence(),
+
+    let influence = if value > 0.0 {
+        rows.influence(|row| (squared_error(row) - mean) / (2.0 * value * total))
+    } else {
+        rows.no_influence()
     };
     Ok(SetScore { value, influence, step: 0.0, bias: 0.0 })
 }
@@ -21,17 +23,21 @@ pub(super) fn r2(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     // Measured from one of its values, a constant truth has exactly no variance.
     let origin = rows.iter().next().map_or(0.0, |row| truth[row.index()]);
     let mean = weighted_sum(rows, |row| truth[row.index()] - origin) / rows.total().sum;
-    let deviation = |row: Row| (truth[row.index()] - origin - mean).powi(2);
-    let error = |row: Row| (predicted[row.index()] - truth[row.index()]).powi(2);
-    let deviations = weighted_sum(rows, deviation);
-    if deviations == 0.0 {
+    let squared_deviation = |row: Row| (truth[row.index()] - origin - mean).powi(2);
+    let squared_error = |row: Row| (predicted[row.index()] - truth[row.index()]).powi(2);
+
+    let total_deviation = weighted_sum(rows, squared_deviation);
+    if total_deviation == 0.0 {
         return Err(undefined("all examples have the same true value"));
     }
-    if deviations.is_infinite() {
+    if total_deviation.is_infinite() {
         return Err(undefined("the true values are too large to square"));
     }
-    let unexplained = weighted_sum(rows, error) / deviations;
-    let influence = rows.influence(|row| (unexplained * deviation(row) - error(row)) / deviations);
+
+    let unexplained = weighted_sum(rows, squared_error) / total_deviation;
+    let influence = rows.influence(|row| {
+        (unexplained * squared_deviation(row) - squared_error(row)) / total_deviation
+    });
     Ok(SetScore { value: 1.0 - unexplained, influence, step: 0.0, bias: 0.0 })
 }
 

@@ -34,15 +34,18 @@ impl<'a> Rows<'a> {
     ) -> Self {
         // No metric depends on the scale of the weights, and this one keeps their squares finite.
         let largest = weights.map_or(1.0, |weights| weights.iter().copied().fold(0.0, f64::max));
+
         let mut rows = Vec::with_capacity(examples.len());
         for (position, &example) in examples.iter().enumerate() {
             let range = predictions.rows(example);
             let share = weights.map_or(1.0, |weights| weights[position] / largest);
-            let (example, weight) = (position as u32, share / range.len() as f64);
+            let example = position as u32;
+            let weight = share / range.len() as f64;
             if weight > 0.0 {
                 rows.extend(range.map(|index| Row { index: index as u32, example, weight }));
             }
         }
+
         Self { predictions, rows, examples: examples.len() }
     }
 
@@ -62,13 +65,16 @@ impl<'a> Rows<'a> {
 
     /// Returns the row's predicted classes; none for an error row.
     pub(super) fn predicted(&self, row: Row) -> &'a [u32] {
-        let labels = self.predictions.predicted.as_ref().filter(|_| !self.is_error(row));
+        if self.is_error(row) {
+            return &[];
+        }
+        let labels = self.predictions.predicted.as_ref();
         labels.and_then(|labels| labels.get(row.index())).unwrap_or_default()
     }
 
     /// Returns the weight of all rows.
-    pub(super) fn total(&self) -> Mass {
-        let mut total = Mass::default();
+    pub(super) fn total(&self) -> WeightedSum {
+        let mut total = WeightedSum::default();
         self.iter().for_each(|row| total.add(row));
         total
     }
@@ -114,14 +120,16 @@ impl<'a> Rows<'a> {
 
 /// A sum over rows, with the squares of its examples' parts. Rows must be added in their order.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Mass {
+pub(super) struct WeightedSum {
     pub(super) sum: f64,
+    /// The sum of the squared parts of all examples before the current one.
     earlier_squares: f64,
+    /// The example whose rows are being added.
     example: u32,
-    part: f64,
+    example_sum: f64,
 }
 
-impl Mass {
+impl WeightedSum {
     /// Adds the row's weight.
     pub(super) fn add(&mut self, row: Row) {
         self.add_times(row, 1.0);
@@ -130,23 +138,25 @@ impl Mass {
     /// Adds the row's weight times `factor`.
     pub(super) fn add_times(&mut self, row: Row, factor: f64) {
         if row.example != self.example {
-            (self.earlier_squares, self.example, self.part) = (self.squares(), row.example, 0.0);
+            self.earlier_squares = self.squares();
+            self.example = row.example;
+            self.example_sum = 0.0;
         }
-        self.part += row.weight * factor;
+        self.example_sum += row.weight * factor;
         self.sum += row.weight * factor;
     }
 
     pub(super) fn squares(&self) -> f64 {
-        self.earlier_squares + self.part * self.part
+        self.earlier_squares + self.example_sum * self.example_sum
     }
 
     /// Returns the weight of a typical example: the sum over Kish's effective number of examples.
-    pub(super) fn unit(&self) -> f64 {
+    pub(super) fn typical_weight(&self) -> f64 {
         self.squares() / self.sum
     }
 
     /// Returns the reciprocal of Kish's effective number of examples.
     pub(super) fn step(&self) -> f64 {
-        self.unit() / self.sum
+        self.typical_weight() / self.sum
     }
 }

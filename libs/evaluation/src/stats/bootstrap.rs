@@ -71,42 +71,44 @@ impl RatioOfSums {
 
     /// Returns the statistic of the original sample.
     pub fn estimate(&self) -> f64 {
-        let (top, bottom) = self.totals();
-        top / bottom
+        let (numerator, denominator) = self.totals();
+        numerator / denominator
     }
 
     fn totals(&self) -> (f64, f64) {
-        let bottom = match &self.denominator {
+        let denominator = match &self.denominator {
             None => self.units() as f64,
             Some(values) => values.iter().sum(),
         };
-        (self.numerator.iter().sum(), bottom)
+        (self.numerator.iter().sum(), denominator)
     }
 
-    fn of(&self, rows: &[u32]) -> f64 {
+    fn of_resample(&self, rows: &[u32]) -> f64 {
         let sum = |values: &[f64]| sum_at(values, rows);
-        let bottom = self.denominator.as_ref().map_or(rows.len() as f64, |values| sum(values));
-        sum(&self.numerator) / bottom
+        let denominator = self.denominator.as_ref().map_or(rows.len() as f64, |values| sum(values));
+        sum(&self.numerator) / denominator
     }
 
     /// Computes the acceleration a = Σu³ / (6 (Σu²)^1.5), where u is the mean of the leave-one-out
     /// values minus each of them.
     fn acceleration(&self) -> f64 {
-        let (top, bottom) = self.totals();
-        let without = |i: usize| {
-            (top - self.numerator[i])
-                / (bottom - self.denominator.as_ref().map_or(1.0, |values| values[i]))
+        let (numerator, denominator) = self.totals();
+        let leave_one_out = |i: usize| {
+            (numerator - self.numerator[i])
+                / (denominator - self.denominator.as_ref().map_or(1.0, |values| values[i]))
         };
+
         let n = self.units();
-        let mean = (0..n).map(without).sum::<f64>() / n as f64;
-        let (mut square, mut cube) = (0.0, 0.0);
+        let mean = (0..n).map(leave_one_out).sum::<f64>() / n as f64;
+        let (mut squares, mut cubes) = (0.0, 0.0);
         for i in 0..n {
-            let u = mean - without(i);
-            square += u * u;
-            cube += u * u * u;
+            let u = mean - leave_one_out(i);
+            squares += u * u;
+            cubes += u * u * u;
         }
-        let scale = square * square.sqrt();
-        if scale > 0.0 { cube / (6.0 * scale) } else { 0.0 }
+
+        let scale = squares * squares.sqrt();
+        if scale > 0.0 { cubes / (6.0 * scale) } else { 0.0 }
     }
 }
 
@@ -118,7 +120,7 @@ impl Bootstrap {
     pub fn of(statistic: &RatioOfSums, resamples: Resamples<'_>) -> Self {
         let estimate = statistic.estimate();
         let replicates =
-            bootstrap_replicates(statistic.units(), resamples, |rows| statistic.of(rows));
+            bootstrap_replicates(statistic.units(), resamples, |rows| statistic.of_resample(rows));
         Self::new(estimate, replicates, Some(statistic.acceleration()))
     }
 
@@ -131,7 +133,7 @@ impl Bootstrap {
         resamples: Resamples<'_>,
     ) -> Self {
         let mut scratch = Vec::with_capacity(candidate.len());
-        let mut of = |values: &[f64], rows: Option<&[u32]>| {
+        let mut quantile_of = |values: &[f64], rows: Option<&[u32]>| {
             scratch.clear();
             match rows {
                 None => scratch.extend_from_slice(values),
@@ -140,9 +142,10 @@ impl Bootstrap {
             scratch.sort_unstable_by(f64::total_cmp);
             quantile(&scratch, q)
         };
-        let estimate = of(candidate, None) - of(champion, None);
+
+        let estimate = quantile_of(candidate, None) - quantile_of(champion, None);
         let replicates = bootstrap_replicates(candidate.len(), resamples, |rows| {
-            of(candidate, Some(rows)) - of(champion, Some(rows))
+            quantile_of(candidate, Some(rows)) - quantile_of(champion, Some(rows))
         });
         Self::new(estimate, replicates, None)
     }
@@ -179,9 +182,11 @@ impl Bootstrap {
     /// percentile interval if BCa is undefined: no acceleration was computed, or all replicates lie
     /// on one side of the estimate.
     pub fn interval(&self, tail: f64) -> BootstrapInterval {
-        let Some(acceleration) = self.acceleration.filter(|_| self.z0.is_finite()) else {
-            return BootstrapInterval { interval: self.percentile(tail), accelerated: false };
+        let acceleration = match self.acceleration {
+            Some(acceleration) if self.z0.is_finite() => acceleration,
+            _ => return BootstrapInterval { interval: self.percentile(tail), accelerated: false },
         };
+
         let adjusted = |z: f64| {
             let shifted = self.z0 + z;
             normal_cdf(self.z0 + shifted / (1.0 - acceleration * shifted))
@@ -190,6 +195,7 @@ impl Bootstrap {
         if !(low.is_finite() && high.is_finite() && low <= high) {
             return BootstrapInterval { interval: self.percentile(tail), accelerated: false };
         }
+
         let interval =
             Interval { low: quantile(&self.sorted, low), high: quantile(&self.sorted, high) };
         BootstrapInterval { interval, accelerated: true }
@@ -197,7 +203,7 @@ impl Bootstrap {
 }
 
 /// Returns a seeded random generator that yields the same stream on every platform.
-pub(crate) fn stream(seed: u64) -> ChaCha8Rng {
+pub(crate) fn seeded_rng(seed: u64) -> ChaCha8Rng {
     ChaCha8Rng::seed_from_u64(seed)
 }
 
@@ -209,7 +215,7 @@ fn bootstrap_replicates(
     match resamples {
         Resamples::Given(rows) => rows.iter().map(|rows| statistic(rows)).collect(),
         Resamples::Seeded { seed, count } => {
-            let mut random = stream(seed);
+            let mut random = seeded_rng(seed);
             let mut draws = ResampleBuffers::new(units);
             (0..count).map(|_| statistic(draws.next(&mut random))).collect()
         }
@@ -248,12 +254,13 @@ impl ResampleBuffers {
     fn next(&mut self, random: &mut ChaCha8Rng) -> &[u32] {
         let bound = self.rows.len() as u32;
         random.fill_bytes(&mut self.bytes);
+
         let (words, _) = self.bytes.as_chunks::<4>();
         for (row, word) in self.rows.iter_mut().zip(words) {
             let mut product = u64::from(u32::from_le_bytes(*word)) * u64::from(bound);
             if (product as u32) < bound {
-                let reject = bound.wrapping_neg() % bound;
-                while (product as u32) < reject {
+                let rejection_threshold = bound.wrapping_neg() % bound;
+                while (product as u32) < rejection_threshold {
                     product = u64::from(random.next_u32()) * u64::from(bound);
                 }
             }
@@ -288,7 +295,8 @@ mod tests {
 
     #[test]
     fn bootstrap_draws_are_uniform() {
-        let (mut random, mut draws, mut seen) = (stream(3), ResampleBuffers::new(7), [0_u32; 7]);
+        let (mut random, mut draws, mut seen) =
+            (seeded_rng(3), ResampleBuffers::new(7), [0_u32; 7]);
         for _ in 0..10_000 {
             for row in draws.next(&mut random) {
                 seen[*row as usize] += 1;

@@ -28,23 +28,25 @@ impl ClusteredMean {
         if clusters < 2 || values.len() < 2 {
             return None;
         }
+
         let n = values.len() as f64;
         let mean = values.iter().sum::<f64>() / n;
         let mut sums = vec![0.0; clusters];
         for (value, group) in values.iter().zip(groups) {
             sums[*group] += value - mean;
         }
+
         let squares: f64 = sums.iter().map(|sum| sum * sum).sum();
         let factor = clusters as f64 / (clusters as f64 - 1.0);
-        let equal = values.iter().all(|value| *value == values[0]);
-        let se = if equal { 0.0 } else { (factor * squares).sqrt() / n };
+        let is_constant = values.iter().all(|value| *value == values[0]);
+        let se = if is_constant { 0.0 } else { (factor * squares).sqrt() / n };
         Some(Self { n: values.len(), clusters, mean, se })
     }
 
     /// Returns the confidence interval of the mean.
     pub fn interval(&self, tail: f64) -> Interval {
-        let half = self.quantile_upper(tail) * self.se;
-        Interval { low: self.mean - half, high: self.mean + half }
+        let half_width = self.quantile_upper(tail) * self.se;
+        Interval { low: self.mean - half_width, high: self.mean + half_width }
     }
 
     /// Returns the two-sided p-value for a zero mean, from a t distribution with G − 1 degrees of

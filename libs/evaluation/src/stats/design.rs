@@ -6,8 +6,8 @@
 
 use super::dist::{normal_quantile_upper, student_quantile_upper};
 
-/// How many errors are imagined beside the observed ones when a design effect is estimated. With
-/// few observed errors, the imagined ones dominate. The value was chosen by simulation.
+/// The number of pseudo-errors that are added to the observed ones when a design effect is
+/// estimated. With few observed errors, they dominate. The value was chosen by simulation.
 pub(crate) const PRIOR_ERRORS: f64 = 4.0;
 
 /// How a sample's examples are weighted and grouped into independent units.
@@ -62,12 +62,14 @@ impl Design {
             None => shares.clone(),
             Some((unit_of, count)) => sums_by_unit(&shares, unit_of, *count),
         };
-        let power = |shares: &[f64], k| shares.iter().map(|share| share.powi(k)).sum::<f64>();
-        let squares = power(&unit_shares, 2);
+
+        let power_sum =
+            |shares: &[f64], exponent| shares.iter().map(|share| share.powi(exponent)).sum::<f64>();
+        let squares = power_sum(&unit_shares, 2);
         Self {
-            examples: 1.0 / power(&shares, 2),
+            examples: 1.0 / power_sum(&shares, 2),
             units: 1.0 / squares,
-            df: (squares * squares / power(&unit_shares, 4) - 1.0).max(1.0),
+            df: (squares * squares / power_sum(&unit_shares, 4) - 1.0).max(1.0),
             unit_of: clusters.map(|(unit_of, _)| unit_of.clone()),
             is_weighted: weights.is_some(),
             shares,
@@ -91,10 +93,12 @@ impl Design {
         // Centre on a value of the sample, so that equal values have exactly no influence.
         let origin = values.first().copied().unwrap_or(0.0);
         let offset: f64 = pairs().map(|(value, share)| (value - origin) * share).sum();
+
         // A plain sum is exact for counts, so that 4 of 5 is 0.8.
-        let mean = match self.is_weighted || offset == 0.0 {
-            true => origin + offset,
-            false => values.iter().sum::<f64>() / values.len() as f64,
+        let mean = if self.is_weighted || offset == 0.0 {
+            origin + offset
+        } else {
+            values.iter().sum::<f64>() / values.len() as f64
         };
         (mean, pairs().map(|(value, share)| (value - origin - offset) * share).collect())
     }
@@ -102,12 +106,12 @@ impl Design {
     /// Returns the variation of an estimate with these influences.
     pub(crate) fn spread(&self, influence: &[f64]) -> Spread {
         let units = self.by_unit(influence);
-        let second: f64 = units.iter().map(|u| u * u).sum();
-        let third: f64 = units.iter().map(|u| u * u * u).sum();
+        let second_moment: f64 = units.iter().map(|u| u * u).sum();
+        let third_moment: f64 = units.iter().map(|u| u * u * u).sum();
         Spread {
             variance: corrected_products(&units, &units, &self.unit_shares),
             independent: corrected_products(influence, influence, &self.shares),
-            skew: if second > 0.0 { third / second } else { 0.0 },
+            skew: if second_moment > 0.0 { third_moment / second_moment } else { 0.0 },
         }
     }
 
@@ -121,11 +125,11 @@ impl Design {
     pub(crate) fn few_units_factor(&self, tail: f64) -> f64 {
         let tail = tail.min(0.49);
         let t = |df: f64| student_quantile_upper(tail, df);
-        let usual = match self.shares.len() {
+        let independent_quantile = match self.shares.len() {
             0..=1000 => t((self.shares.len() as f64 - 1.0).max(1.0)),
             _ => normal_quantile_upper(tail),
         };
-        (usual / t(self.df)).powi(2).min(1.0)
+        (independent_quantile / t(self.df)).powi(2).min(1.0)
     }
 
     fn by_unit(&self, influence: &[f64]) -> Vec<f64> {
@@ -140,8 +144,8 @@ impl Spread {
     /// Returns the factor by which clusters raise the variance, at least 1. A few errors say little
     /// about it, so [`PRIOR_ERRORS`] errors of size `step` with the design effect `prior` are added.
     pub(crate) fn design_effect(&self, step: f64, prior: f64) -> f64 {
-        let imagined = PRIOR_ERRORS * step * step;
-        ((self.variance + imagined * prior) / (self.independent + imagined)).max(1.0)
+        let prior_variance = PRIOR_ERRORS * step * step;
+        ((self.variance + prior_variance * prior) / (self.independent + prior_variance)).max(1.0)
     }
 }
 

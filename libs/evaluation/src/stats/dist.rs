@@ -43,6 +43,7 @@ pub fn student_quantile_upper(tail: f64, df: f64) -> f64 {
     if tail >= 1.0 {
         return f64::NEG_INFINITY;
     }
+
     let t = students_t(df);
     let mut x = t.inverse_cdf(tail);
     for _ in 0..3 {
@@ -68,6 +69,7 @@ pub(crate) fn beta_quantile(p: f64, a: f64, b: f64) -> f64 {
     if p >= 1.0 {
         return 1.0;
     }
+
     let beta = Beta::new(a, b).expect("callers pass positive shapes");
     // Bisect first, because for extreme shapes the library's starting point can lie outside the
     // basin of convergence.
@@ -76,6 +78,7 @@ pub(crate) fn beta_quantile(p: f64, a: f64, b: f64) -> f64 {
         let middle = (low + high) / 2.0;
         if beta_reg(a, b, middle) < p { low = middle } else { high = middle }
     }
+
     let mut x = (low + high) / 2.0;
     for _ in 0..3 {
         let next = x - (beta_reg(a, b, x) - p) / beta.pdf(x);

@@ -21,11 +21,11 @@ impl EffectiveShare {
     pub(crate) fn of(share: f64, spread: &Spread, step: f64, design: Design) -> Self {
         let share = share.clamp(0.0, 1.0);
         let step = step.clamp(f64::EPSILON, 1.0);
-        // The imagined errors decide near 0 and 1, where the observed variance vanishes.
-        let imagined = PRIOR_ERRORS * step;
+        // The pseudo-errors decide near 0 and 1, where the observed variance vanishes.
+        let prior_share = PRIOR_ERRORS * step;
         let variance = spread.variance.max(spread.independent);
-        let size = (share * (1.0 - share) + imagined)
-            / (variance + imagined * step * design.cluster_size());
+        let size = (share * (1.0 - share) + prior_share)
+            / (variance + prior_share * step * design.cluster_size());
         Self { share, size, size_of_copies: 1.0 / (step * design.cluster_size()), design }
     }
 

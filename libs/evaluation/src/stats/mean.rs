@@ -34,25 +34,28 @@ impl MeanSummary {
         if values.is_empty() {
             return None;
         }
+
         let n = values.len() as f64;
         let mean = values.iter().sum::<f64>() / n;
-        let (mut second, mut third) = (0.0, 0.0);
+        let (mut squares, mut cubes) = (0.0, 0.0);
         for value in values {
             let deviation = value - mean;
-            second += deviation * deviation;
-            third += deviation * deviation * deviation;
+            squares += deviation * deviation;
+            cubes += deviation * deviation * deviation;
         }
-        let variance = second / n;
-        let skewness = if variance > 0.0 { third / n / (variance * variance.sqrt()) } else { 0.0 };
-        let sd = if values.len() < 2 { 0.0 } else { (second / (n - 1.0)).sqrt() };
+
+        let variance = squares / n;
+        let skewness = if variance > 0.0 { cubes / n / (variance * variance.sqrt()) } else { 0.0 };
+        let sd = if values.len() < 2 { 0.0 } else { (squares / (n - 1.0)).sqrt() };
+
         // The mean of identical values is rounded, so their spread could come out as 1e-17 instead
         // of 0.
-        let equal = values.iter().all(|value| *value == values[0]);
+        let is_constant = values.iter().all(|value| *value == values[0]);
         Some(Self {
             n: values.len(),
-            mean: if equal { values[0] } else { mean },
-            sd: if equal { 0.0 } else { sd },
-            skewness: if equal { 0.0 } else { skewness },
+            mean: if is_constant { values[0] } else { mean },
+            sd: if is_constant { 0.0 } else { sd },
+            skewness: if is_constant { 0.0 } else { skewness },
         })
     }
 
@@ -77,7 +80,7 @@ impl MeanSummary {
         if self.n < 2 || self.sd == 0.0 {
             return None;
         }
-        let half = student_quantile_upper(tail, self.n as f64 - 1.0) * self.se();
-        Some(Interval { low: self.mean - half, high: self.mean + half })
+        let half_width = student_quantile_upper(tail, self.n as f64 - 1.0) * self.se();
+        Some(Interval { low: self.mean - half_width, high: self.mean + half_width })
     }
 }

@@ -9,12 +9,13 @@ pub fn quantile(sorted: &[f64], q: f64) -> f64 {
     let position = q * (sorted.len() - 1) as f64;
     let below = (position.floor() as usize).min(sorted.len() - 1);
     let above = (below + 1).min(sorted.len() - 1);
-    let share = position - below as f64;
+    let fraction = position - below as f64;
+
     // Skip interpolation between equal neighbours, so that ties stay exact.
-    if share == 0.0 || sorted[below] == sorted[above] {
+    if fraction == 0.0 || sorted[below] == sorted[above] {
         return sorted[below];
     }
-    sorted[below] + (sorted[above] - sorted[below]) * share
+    sorted[below] + (sorted[above] - sorted[below]) * fraction
 }
 
 /// Returns the confidence interval for the `q` quantile from two order statistics.
@@ -26,21 +27,23 @@ pub fn quantile(sorted: &[f64], q: f64) -> f64 {
 pub fn quantile_interval(sorted: &[f64], q: f64, tail: f64) -> Interval {
     let n = sorted.len() as u64;
     // The CDF increases with k, so both bounds can be found by bisection.
-    let first = |target: f64, strictly: bool| {
+    let first_index_reaching = |target: f64, is_strict: bool| {
         let (mut low, mut high) = (0, n);
         while low < high {
             let k = (low + high) / 2;
             let cdf = binomial_cdf(k, n, q);
-            if if strictly { cdf > target } else { cdf >= target } { high = k } else { low = k + 1 }
+            let has_reached = if is_strict { cdf > target } else { cdf >= target };
+            if has_reached { high = k } else { low = k + 1 }
         }
         low
     };
+
     // Indices are 0-based, so X₍k₎ is `sorted[k − 1]`, and the search returns k − 1.
-    let upper = first(1.0 - tail, false);
-    let beyond = first(tail, true);
+    let upper_index = first_index_reaching(1.0 - tail, false);
+    let lower_rank = first_index_reaching(tail, true);
     Interval {
-        low: if beyond == 0 { f64::NEG_INFINITY } else { sorted[beyond as usize - 1] },
-        high: sorted.get(upper as usize).copied().unwrap_or(f64::INFINITY),
+        low: if lower_rank == 0 { f64::NEG_INFINITY } else { sorted[lower_rank as usize - 1] },
+        high: sorted.get(upper_index as usize).copied().unwrap_or(f64::INFINITY),
     }
 }
 

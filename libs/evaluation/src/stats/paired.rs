@@ -61,10 +61,12 @@ impl PairedCounts {
     /// Runs McNemar's test. The p-value is 1 if there are no discordant examples.
     pub fn mcnemar(&self) -> McNemar {
         let (b, c) = (self.only_champion, self.only_candidate);
-        let (total, k) = (b + c, b.min(c));
+        let total = b + c;
+        let k = b.min(c);
         if total == 0 {
             return McNemar { exact: 1.0, mid_p: 1.0 };
         }
+
         let cdf = binomial_cdf(k, total, 0.5);
         let pmf = Binomial::new(0.5, total).expect("0.5 is a valid probability").pmf(k);
         let mid_p = if b == c { 1.0 - pmf / 2.0 } else { 2.0 * cdf - pmf };
@@ -75,20 +77,25 @@ impl PairedCounts {
     /// (1998), which combines the two Wilson intervals using the pair's correlation.
     pub fn newcombe(&self, tail: f64) -> Interval {
         let z = normal_quantile_upper(tail);
+        // a to d are the table's cells, p1 and p2 the two accuracies, and phi their correlation.
         let (a, b) = (self.both as f64, self.only_candidate as f64);
         let (c, d, n) = (self.only_champion as f64, self.neither as f64, self.n() as f64);
-        let of_candidate = wilson_at(self.both + self.only_candidate, self.n(), z);
-        let of_champion = wilson_at(self.both + self.only_champion, self.n(), z);
+        let candidate_interval = wilson_at(self.both + self.only_candidate, self.n(), z);
+        let champion_interval = wilson_at(self.both + self.only_champion, self.n(), z);
         let (p1, p2) = ((a + b) / n, (a + c) / n);
+
         let product = (a + b) * (c + d) * (a + c) * (b + d);
         let cross = a * d - b * c;
         // The method's continuity correction: reduce a positive numerator by n/2.
         let cross = if cross > 0.0 { (cross - n / 2.0).max(0.0) } else { cross };
         let phi = if product == 0.0 { 0.0 } else { cross / product.sqrt() };
-        let side = |x: f64, y: f64| (x * x - 2.0 * phi * x * y + y * y).max(0.0).sqrt();
+
+        let combined_width = |x: f64, y: f64| (x * x - 2.0 * phi * x * y + y * y).max(0.0).sqrt();
         Interval {
-            low: (p1 - p2) - side(p1 - of_candidate.low, of_champion.high - p2),
-            high: (p1 - p2) + side(of_candidate.high - p1, p2 - of_champion.low),
+            low: (p1 - p2)
+                - combined_width(p1 - candidate_interval.low, champion_interval.high - p2),
+            high: (p1 - p2)
+                + combined_width(candidate_interval.high - p1, p2 - champion_interval.low),
         }
     }
 
@@ -99,8 +106,11 @@ impl PairedCounts {
         let (b, c) = (self.only_candidate as f64 + 0.5, self.only_champion as f64 + 0.5);
         let difference = (b - c) / n;
         let se = ((b + c) - (b - c) * (b - c) / n).max(0.0).sqrt() / n;
-        let half = normal_quantile_upper(tail) * se;
-        Interval { low: (difference - half).max(-1.0), high: (difference + half).min(1.0) }
+        let half_width = normal_quantile_upper(tail) * se;
+        Interval {
+            low: (difference - half_width).max(-1.0),
+            high: (difference + half_width).min(1.0),
+        }
     }
 }
 

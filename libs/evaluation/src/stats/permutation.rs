@@ -1,6 +1,6 @@
 //! The sign-flip permutation test of paired differences.
 
-use super::bootstrap::stream;
+use super::bootstrap::seeded_rng;
 use rand_chacha::rand_core::Rng;
 
 /// Maximum number of differences for which all 2ⁿ sign patterns are enumerated.
@@ -21,17 +21,20 @@ pub struct SignFlip {
 pub fn sign_flip(differences: &[f64], draws: u32, seed: u64) -> SignFlip {
     let observed = differences.iter().sum::<f64>().abs();
     // Mathematically equal sums can differ in floating point; the tolerance counts them as ties.
-    let scale: f64 = differences.iter().map(|d| d.abs()).sum();
+    let scale: f64 = differences.iter().map(|difference| difference.abs()).sum();
     let threshold = observed - 1e-12 * scale;
+
     if differences.len() <= EXACT_UP_TO {
-        let hits = count(differences, 0.0, threshold);
+        let hits = count_extreme_patterns(differences, 0.0, threshold);
         let patterns = (1_u64 << differences.len()) as f64;
         return SignFlip { p: hits as f64 / patterns, exact: true };
     }
-    let mut random = stream(seed);
+
+    let mut random = seeded_rng(seed);
     let mut hits = 0_u64;
     for _ in 0..draws {
-        let (mut sum, mut bits) = (0.0, 0);
+        let mut sum = 0.0;
+        let mut bits = 0;
         for (index, difference) in differences.iter().enumerate() {
             if index % 64 == 0 {
                 bits = random.next_u64();
@@ -41,14 +44,16 @@ pub fn sign_flip(differences: &[f64], draws: u32, seed: u64) -> SignFlip {
         }
         hits += u64::from(sum.abs() >= threshold);
     }
+
     SignFlip { p: (hits + 1) as f64 / (f64::from(draws) + 1.0), exact: false }
 }
 
-fn count(rest: &[f64], sum: f64, threshold: f64) -> u64 {
+fn count_extreme_patterns(rest: &[f64], sum: f64, threshold: f64) -> u64 {
     match rest.split_first() {
         None => u64::from(sum.abs() >= threshold),
         Some((first, rest)) => {
-            count(rest, sum + first, threshold) + count(rest, sum - first, threshold)
+            count_extreme_patterns(rest, sum + first, threshold)
+                + count_extreme_patterns(rest, sum - first, threshold)
         }
     }
 }

@@ -13,6 +13,7 @@ pub fn mcnemar_examples(delta: f64, discordance: f64, level: f64, power: f64) ->
     if !(squared > 0.0 && delta.abs() <= discordance) {
         return None;
     }
+
     let root = normal_quantile_upper(level / 2.0) * discordance.sqrt()
         + normal_quantile_upper(1.0 - power) * (discordance - squared).max(0.0).sqrt();
     let needed = (root * root / squared).ceil();
@@ -28,14 +29,16 @@ pub fn mcnemar_examples(delta: f64, discordance: f64, level: f64, power: f64) ->
 pub fn mcnemar_mde(n: u64, discordance: f64, level: f64, power: f64) -> Option<f64> {
     let n = n as f64;
     let (za, zb) = (normal_quantile_upper(level / 2.0), normal_quantile_upper(1.0 - power));
-    // n δ² = (za√ψ + zb√(ψ − δ²))² is a quadratic in δ.
-    let under = discordance * zb * zb * (n + zb * zb - za * za);
-    if under >= 0.0 {
-        let delta = ((n * discordance).sqrt() * za + under.sqrt()) / (n + zb * zb);
+
+    // With the discordance ψ, n δ² = (za√ψ + zb√(ψ − δ²))² is a quadratic in δ.
+    let discriminant = discordance * zb * zb * (n + zb * zb - za * za);
+    if discriminant >= 0.0 {
+        let delta = ((n * discordance).sqrt() * za + discriminant.sqrt()) / (n + zb * zb);
         if delta <= discordance && delta > 0.0 {
             return Some(delta);
         }
     }
+
     // With ψ = δ, the equation δ = (za + zb√(1 − δ))² / n has one root, because the right side
     // decreases with δ.
     let excess = |delta: f64| {
@@ -45,6 +48,7 @@ pub fn mcnemar_mde(n: u64, discordance: f64, level: f64, power: f64) -> Option<f
     if excess(1.0) < 0.0 {
         return None;
     }
+
     let (mut low, mut high) = (0.0, 1.0);
     for _ in 0..60 {
         let middle = (low + high) / 2.0;

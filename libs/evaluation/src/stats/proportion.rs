@@ -15,21 +15,23 @@ pub(crate) fn wilson_at(successes: u64, n: u64, z: f64) -> Interval {
     if z.is_infinite() {
         return Interval { low: 0.0, high: 1.0 };
     }
+
     let denominator = 1.0 + z * z / n;
     let centre = (p + z * z / (2.0 * n)) / denominator;
-    let half = z * (p * (1.0 - p) / n + z * z / (4.0 * n * n)).sqrt() / denominator;
+    let half_width = z * (p * (1.0 - p) / n + z * z / (4.0 * n * n)).sqrt() / denominator;
+
     // The bounds at 0 and n successes are exact; do not let rounding leave them off by 1e-17.
-    let low = if successes == 0 { 0.0 } else { (centre - half).max(0.0) };
-    let high = if p == 1.0 { 1.0 } else { (centre + half).min(1.0) };
+    let low = if successes == 0 { 0.0 } else { (centre - half_width).max(0.0) };
+    let high = if p == 1.0 { 1.0 } else { (centre + half_width).min(1.0) };
     Interval { low, high }
 }
 
 /// Returns the exact Clopper-Pearson interval (1934) for `successes` out of `n` ≥ 1. Its coverage
 /// is never below nominal, so it is wider. Suited to safety gates with few or no failures.
 pub fn clopper_pearson(successes: u64, n: u64, tail: f64) -> Interval {
-    let (x, rest) = (successes as f64, (n - successes) as f64);
-    let low = if successes == 0 { 0.0 } else { beta_quantile(tail, x, rest + 1.0) };
-    let high = if successes == n { 1.0 } else { beta_quantile(1.0 - tail, x + 1.0, rest) };
+    let (x, failures) = (successes as f64, (n - successes) as f64);
+    let low = if successes == 0 { 0.0 } else { beta_quantile(tail, x, failures + 1.0) };
+    let high = if successes == n { 1.0 } else { beta_quantile(1.0 - tail, x + 1.0, failures) };
     Interval { low, high }
 }
 

@@ -43,16 +43,16 @@ impl ScoreInterval {
     /// hide. The constants were chosen by simulation, so that log-normal data with σ = 1 keep the
     /// level at every sample size.
     pub(crate) fn allow_skew(mut self, spread: &Spread, units: f64) -> Self {
-        let hidden = (2.0 + 4.5 / units.sqrt()) * (self.variance / units).sqrt();
-        for (step, shown) in self.steps.iter_mut().zip([-spread.skew, spread.skew]) {
-            *step = step.max(hidden + 1.5 * shown.max(0.0));
+        let hidden_skew = (2.0 + 4.5 / units.sqrt()) * (self.variance / units).sqrt();
+        for (step, observed_skew) in self.steps.iter_mut().zip([-spread.skew, spread.skew]) {
+            *step = step.max(hidden_skew + 1.5 * observed_skew.max(0.0));
         }
         self
     }
 
     /// Allows for unseen values with this influence, in both directions.
     pub(crate) fn allow_step(mut self, step: f64) -> Self {
-        self.steps = self.steps.map(|known| known.max(DISCRETE_STEP_FACTOR * step));
+        self.steps = self.steps.map(|current| current.max(DISCRETE_STEP_FACTOR * step));
         self
     }
 
@@ -81,16 +81,18 @@ impl ScoreInterval {
         let z = normal_quantile_upper(tail).max(0.0);
         // Above this, t equals z to five digits, and its quantile is slow and less accurate.
         let t = if self.df > 1e5 { z } else { student_quantile_upper(tail, self.df).max(0.0) };
+
         // The root of δ² = t² · variance + z · t · step · δ.
-        let arm = |side: usize| {
+        let distance = |side: usize| {
             let shift = z * t * self.steps[side] / 2.0;
             shift + shift.hypot(t * self.se()) + self.biases[side]
         };
+
         // Values so large that their squares overflow give no bound.
-        let or_infinite = |arm: f64| if arm.is_nan() { f64::INFINITY } else { arm };
+        let or_infinite = |distance: f64| if distance.is_nan() { f64::INFINITY } else { distance };
         Interval {
-            low: (self.estimate - or_infinite(arm(0))).max(self.range.low),
-            high: (self.estimate + or_infinite(arm(1))).min(self.range.high),
+            low: (self.estimate - or_infinite(distance(0))).max(self.range.low),
+            high: (self.estimate + or_infinite(distance(1))).min(self.range.high),
         }
     }
 }

@@ -17,7 +17,8 @@ pub(crate) struct Quantile {
     q: f64,
     sorted: Vec<f64>,
     /// The share of the weight before each sorted value, followed by 1.
-    before: Vec<f64>,
+    cumulative_shares: Vec<f64>,
+    /// The effective sample size.
     size: f64,
 }
 
@@ -28,28 +29,38 @@ impl Quantile {
         let mut order: Vec<usize> = (0..values.len()).collect();
         order.sort_by(|a, b| values[*a].total_cmp(&values[*b]));
         let sorted: Vec<f64> = order.iter().map(|example| values[*example]).collect();
+
         let shares = design.shares();
         let is_weighted = shares.iter().any(|share| *share != shares[0]);
-        let mut before = vec![0.0];
+        let mut cumulative_shares = vec![0.0];
         for (count, example) in (1_u32..).zip(&order) {
-            let summed = before[before.len() - 1] + shares[*example];
-            before.push(if is_weighted { summed } else { f64::from(count) / values.len() as f64 });
+            let summed = cumulative_shares[cumulative_shares.len() - 1] + shares[*example];
+            cumulative_shares.push(if is_weighted {
+                summed
+            } else {
+                f64::from(count) / values.len() as f64
+            });
         }
+
         let estimate = if is_weighted {
             // NumPy's `inverted_cdf`, its only method that takes weights.
-            sorted[before[1..].partition_point(|share| *share < q - 1e-12).min(sorted.len() - 1)]
+            sorted[cumulative_shares[1..]
+                .partition_point(|share| *share < q - 1e-12)
+                .min(sorted.len() - 1)]
         } else {
             quantile(&sorted, q)
         };
-        let up_to: Vec<f64> = values.iter().map(|v| f64::from(u8::from(*v <= estimate))).collect();
-        let (_, influence) = design.mean(&up_to);
+
+        let indicators: Vec<f64> =
+            values.iter().map(|value| f64::from(u8::from(*value <= estimate))).collect();
+        let (_, influence) = design.mean(&indicators);
         let size = if is_weighted || design.cluster_size() > 1.0 + 1e-9 {
             let ranks = ranks(&order, &sorted);
             effective_size(q, &influence, &ranks, design)
         } else {
             values.len() as f64
         };
-        (Self { estimate, q, sorted, before, size }, influence)
+        (Self { estimate, q, sorted, cumulative_shares, size }, influence)
     }
 
     /// Returns the interval. A bound that the sample is too small for is infinite.
@@ -67,9 +78,11 @@ impl Quantile {
             let count = if is_tiny { (count - 1e-9).ceil() } else { count };
             beta_cdf(self.size - count + 1.0, count, 1.0 - self.q)
         };
+
         let n = self.sorted.len();
-        let high = self.before[..n].partition_point(|share| at_most(*share) < 1.0 - tail);
-        let low = self.before[1..].partition_point(|share| less_than(*share) <= tail);
+        let high =
+            self.cumulative_shares[..n].partition_point(|share| at_most(*share) < 1.0 - tail);
+        let low = self.cumulative_shares[1..].partition_point(|share| less_than(*share) <= tail);
         Interval {
             low: low.checked_sub(1).map_or(f64::NEG_INFINITY, |index| self.sorted[index]),
             high: self.sorted.get(high).copied().unwrap_or(f64::INFINITY),
@@ -77,7 +90,7 @@ impl Quantile {
     }
 
     /// Returns the distances from the estimate to the lower and the upper bound.
-    fn arms(&self, tail: f64) -> [f64; 2] {
+    fn bound_distances(&self, tail: f64) -> [f64; 2] {
         let interval = self.interval(tail);
         [(self.estimate - interval.low).max(0.0), (interval.high - self.estimate).max(0.0)]
     }
@@ -99,11 +112,11 @@ fn ranks(order: &[usize], sorted: &[f64]) -> Vec<f64> {
 /// Few values lie beyond a high quantile, so the ranks of all values show how alike a cluster's
 /// examples are.
 fn effective_size(q: f64, influence: &[f64], ranks: &[f64], design: &Design) -> f64 {
-    let of_ranks = design.spread(&design.mean(ranks).1).design_effect(0.0, 1.0);
+    let rank_design_effect = design.spread(&design.mean(ranks).1).design_effect(0.0, 1.0);
     let step = 1.0 / design.examples;
-    let imagined = PRIOR_ERRORS * step;
-    let variance = design.spread(influence).variance + imagined * step * of_ranks;
-    let size = ((q * (1.0 - q) + imagined) / variance).min(design.examples / of_ranks);
+    let prior_share = PRIOR_ERRORS * step;
+    let variance = design.spread(influence).variance + prior_share * step * rank_design_effect;
+    let size = ((q * (1.0 - q) + prior_share) / variance).min(design.examples / rank_design_effect);
     (size * design.few_units_factor(0.05)).max(size.min(design.units))
 }
 
@@ -119,13 +132,16 @@ pub(crate) struct QuantileDifference {
 impl QuantileDifference {
     /// Estimates the candidate's `q` quantile minus the baseline's.
     pub(crate) fn of(candidate: &[f64], baseline: &[f64], q: f64, design: &Design) -> Self {
-        let (candidate, ours) = Quantile::of(candidate, q, design);
-        let (baseline, theirs) = Quantile::of(baseline, q, design);
+        let (candidate, candidate_influence) = Quantile::of(candidate, q, design);
+        let (baseline, baseline_influence) = Quantile::of(baseline, q, design);
+
         // Imagine one example on which the models disagree, as a few values cannot show that they
         // never do.
-        let imagined = 1.0 / (design.examples * candidate.size.min(baseline.size));
-        let sd = |influence: &[f64]| (design.covariance(influence, influence) + imagined).sqrt();
-        let correlation = design.covariance(&ours, &theirs) / (sd(&ours) * sd(&theirs));
+        let prior_variance = 1.0 / (design.examples * candidate.size.min(baseline.size));
+        let sd =
+            |influence: &[f64]| (design.covariance(influence, influence) + prior_variance).sqrt();
+        let correlation = design.covariance(&candidate_influence, &baseline_influence)
+            / (sd(&candidate_influence) * sd(&baseline_influence));
         Self { candidate, baseline, correlation }
     }
 
@@ -136,21 +152,24 @@ impl QuantileDifference {
 
     /// Returns the interval with probability `tail` in each tail.
     pub(crate) fn interval(&self, tail: f64) -> Interval {
-        let (ours, theirs) = (self.candidate.arms(tail), self.baseline.arms(tail));
+        let (candidate, baseline) =
+            (self.candidate.bound_distances(tail), self.baseline.bound_distances(tail));
         // Correlated quantiles err in the same direction, so that part of the error is the
-        // difference between arms on the same side. This matters for long tails.
-        let together = (ours[0] - theirs[0]).abs().max((ours[1] - theirs[1]).abs());
+        // difference between distances on the same side. This matters for long tails.
+        let same_side_gap =
+            (candidate[0] - baseline[0]).abs().max((candidate[1] - baseline[1]).abs());
         let rho = self.correlation;
-        let arm = |a: f64, b: f64| {
+        let distance = |a: f64, b: f64| {
             if !(a.is_finite() && b.is_finite()) {
                 return f64::INFINITY;
             }
-            let shared = if rho > 0.0 { together.min((a - b).abs()) } else { a - b };
+            let shared = if rho > 0.0 { same_side_gap.min((a - b).abs()) } else { a - b };
             ((1.0 - rho) * (a * a + b * b) + rho * shared * shared).max(0.0).sqrt()
         };
+
         Interval {
-            low: self.estimate() - arm(ours[0], theirs[1]),
-            high: self.estimate() + arm(ours[1], theirs[0]),
+            low: self.estimate() - distance(candidate[0], baseline[1]),
+            high: self.estimate() + distance(candidate[1], baseline[0]),
         }
     }
 }

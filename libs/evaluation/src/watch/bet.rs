@@ -82,21 +82,25 @@ impl Bet {
     /// Records an observation. `payoff` must be at least −1, and have a mean of at most 0 under the
     /// null hypothesis.
     pub(super) fn settle(&mut self, payoff: f64, is_new: bool, is_event: bool) {
-        let number = self.counts.new.total + self.counts.old.total + 1;
-        let reserve = RESERVE / (1.0 + number as f64 / RESERVE_SPAN).sqrt();
+        let observations = self.counts.new.total + self.counts.old.total + 1;
+        let reserve = RESERVE / (1.0 + observations as f64 / RESERVE_SPAN).sqrt();
         let deposit = self.reserve - reserve;
-        let (mut sum, mut index) = (0.0, 0);
+
+        let mut sum = 0.0;
+        let mut index = 0;
         // Without optimization, an iterator here would slow down the simulation tests.
         while index < STAKES.len() {
-            let (wealth, start) = &mut self.accounts[index];
+            let (wealth, counts_at_ruin) = &mut self.accounts[index];
             if *wealth * STAKES[index] < RUIN_DEPOSITS * deposit && *wealth < reserve {
-                *start = self.counts;
+                *counts_at_ruin = self.counts;
             }
             *wealth = ((*wealth + deposit) * (1.0 + STAKES[index] * payoff)).min(WEALTH_MAX);
             sum += *wealth;
             index += 1;
         }
-        (self.reserve, self.e_value) = (reserve, reserve + sum / STAKES.len() as f64);
+
+        self.reserve = reserve;
+        self.e_value = reserve + sum / STAKES.len() as f64;
         if is_new { self.counts.new.add(is_event) } else { self.counts.old.add(is_event) }
     }
 

@@ -20,12 +20,14 @@ const PRIOR_REQUESTS: f64 = 20.0;
 pub struct ErrorRate {
     alpha: f64,
     limit: f64,
+    /// The natural logarithm of the e-value.
     ln_e: f64,
     /// Exponentially decayed counts.
     recent_errors: f64,
     recent_requests: f64,
     errors: u64,
     requests: u64,
+    /// Whether the e-value has ever reached 1/alpha.
     crossed: bool,
 }
 
@@ -48,8 +50,9 @@ impl ErrorRate {
     /// Creates the test for a revision that serves all traffic: p₀ is the larger of 1% and the old
     /// revision's error rate.
     pub fn alone(old_errors: u64, old_requests: u64, alpha: f64) -> Self {
-        let old = if old_requests == 0 { 0.0 } else { old_errors as f64 / old_requests as f64 };
-        Self::new(old.max(0.01), alpha)
+        let old_rate =
+            if old_requests == 0 { 0.0 } else { old_errors as f64 / old_requests as f64 };
+        Self::new(old_rate.max(0.01), alpha)
     }
 
     /// Records one request and returns whether the e-value has ever reached 1/alpha.
@@ -57,11 +60,13 @@ impl ErrorRate {
         let stake = self.stake();
         let x = f64::from(u8::from(is_error));
         self.ln_e += (stake * (x - self.limit)).ln_1p();
-        let keep = 1.0 - 1.0 / MEMORY_REQUESTS;
-        self.recent_errors = self.recent_errors * keep + x;
-        self.recent_requests = self.recent_requests * keep + 1.0;
+
+        let decay = 1.0 - 1.0 / MEMORY_REQUESTS;
+        self.recent_errors = self.recent_errors * decay + x;
+        self.recent_requests = self.recent_requests * decay + 1.0;
         self.errors += u64::from(is_error);
         self.requests += 1;
+
         self.crossed |= self.ln_e >= -self.alpha.ln();
         self.crossed
     }
@@ -95,9 +100,9 @@ impl ErrorRate {
         let rate = (self.recent_errors + prior * PRIOR_REQUESTS) / n;
         // Subtract one standard error, because betting on noise loses evidence at every
         // observation.
-        let cautious = rate - (p0 * (1.0 - p0) / n).sqrt();
+        let rate_lower_bound = rate - (p0 * (1.0 - p0) / n).sqrt();
         // The Kelly stake for rate p is (p − p₀)/(p₀(1−p₀)); `p < 1` keeps it below 1/p₀.
-        (cautious.min(0.999_999) - p0).max(0.0) / (p0 * (1.0 - p0))
+        (rate_lower_bound.min(0.999_999) - p0).max(0.0) / (p0 * (1.0 - p0))
     }
 }
 

@@ -29,6 +29,7 @@ pub struct ErrorRatio {
     weight: f64,
     canary_errors: u64,
     errors: u64,
+    /// Whether the e-value has ever reached 1/alpha.
     crossed: bool,
 }
 
@@ -36,16 +37,18 @@ impl ErrorRatio {
     /// Creates a test at level `alpha` for a canary that receives the fraction `weight` of
     /// requests.
     pub fn new(weight: f64, alpha: f64) -> Result<Self, WeightError> {
-        let weight = checked(weight)?;
+        let weight = validate_weight(weight)?;
         Ok(Self { alpha, ln_before: 0.0, weight, canary_errors: 0, errors: 0, crossed: false })
     }
 
     /// Changes the canary's traffic share, starting with the next request.
     pub fn set_weight(&mut self, weight: f64) -> Result<(), WeightError> {
-        let weight = checked(weight)?;
+        let weight = validate_weight(weight)?;
         if weight != self.weight {
             self.ln_before += self.ln_factor();
-            (self.weight, self.canary_errors, self.errors) = (weight, 0, 0);
+            self.weight = weight;
+            self.canary_errors = 0;
+            self.errors = 0;
         }
         Ok(())
     }
@@ -90,13 +93,16 @@ impl ErrorRatio {
         if self.errors == 0 {
             return 0.0;
         }
-        let (k, rest) = (self.canary_errors as f64, (self.errors - self.canary_errors) as f64);
+        let k = self.canary_errors as f64;
+        let stable_errors = (self.errors - self.canary_errors) as f64;
         let w = self.weight;
-        ln_beta_upper(k + 1.0, rest + 1.0, w) - k * w.ln() - (rest + 1.0) * (-w).ln_1p()
+        ln_beta_upper(k + 1.0, stable_errors + 1.0, w)
+            - k * w.ln()
+            - (stable_errors + 1.0) * (-w).ln_1p()
     }
 }
 
-fn checked(weight: f64) -> Result<f64, WeightError> {
+fn validate_weight(weight: f64) -> Result<f64, WeightError> {
     if weight > 0.0 && weight < 1.0 { Ok(weight) } else { Err(WeightError(weight)) }
 }
 

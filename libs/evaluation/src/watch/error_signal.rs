@@ -9,11 +9,11 @@ use super::error_ratio::ErrorRatio;
 use super::report::{SignalContext, WatchSignal};
 use super::sampler::SampleRole;
 
-// The parts of the signal's false-alarm rate. With `LATE_PART` once per phase, they add up to 1.
-const RATIO_PART: f64 = 0.65;
-const RATE_PART: f64 = 0.2;
-const BASELINE_PART: f64 = 0.1;
-const LATE_PART: f64 = 0.025;
+// The shares of the signal's false-alarm rate. With the late share once per phase, they sum to 1.
+const RATIO_ALPHA_SHARE: f64 = 0.65;
+const RATE_ALPHA_SHARE: f64 = 0.2;
+const BASELINE_ALPHA_SHARE: f64 = 0.1;
+const LATE_ALPHA_SHARE: f64 = 0.025;
 /// An error rate that is always accepted of a revision that serves alone.
 const RATE_FLOOR: f64 = 0.01;
 /// Counts over more observations would hide a recent change.
@@ -21,16 +21,17 @@ const TOTAL_SHOWN_MAX: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct ErrorSignal {
-    pub(super) own: EventCount,
+    /// The watched revision's errors at this gateway.
+    pub(super) new: EventCount,
     /// The old revision's errors at this gateway.
     pub(super) old: EventCount,
     /// The old revision's errors in the whole cluster.
     pub(super) reported: EventCount,
     /// The old revision's errors as known at the first request that the revision served alone.
     pub(super) baseline: Option<EventCount>,
-    split: Option<(ErrorRatio, Bet)>,
-    alone: Option<(ErrorRate, Bet)>,
-    pub(super) reason: Option<String>,
+    split_tests: Option<(ErrorRatio, Bet)>,
+    solo_tests: Option<(ErrorRate, Bet)>,
+    pub(super) alarm_reason: Option<String>,
 }
 
 impl ErrorSignal {
@@ -43,23 +44,28 @@ impl ErrorSignal {
     ) -> bool {
         let had_baseline = self.baseline.is_some();
         if role.is_new && (role.for_baseline || role.weight.is_some()) {
-            self.own.add(is_error);
+            self.new.add(is_error);
         } else if role.for_baseline {
             self.old.add(is_error);
         }
-        if self.reason.is_none() {
-            self.reason = match role.weight {
+
+        if self.alarm_reason.is_none() {
+            self.alarm_reason = match role.weight {
                 Some(weight) if is_error => self.observe_split(context, role.is_new, weight),
                 _ if role.is_new && role.for_baseline => self.observe_alone(context, is_error),
                 _ => None,
             };
         }
+
         self.baseline.is_some() != had_baseline
     }
 
     /// Discards all evidence, and starts the tests again with `baseline`.
     pub(super) fn restart(&mut self, baseline: Option<EventCount>) {
-        (self.baseline, self.split, self.alone, self.reason) = (baseline, None, None, None);
+        self.baseline = baseline;
+        self.split_tests = None;
+        self.solo_tests = None;
+        self.alarm_reason = None;
     }
 
     /// Returns the larger e-value of the latest phase.
@@ -69,18 +75,21 @@ impl ErrorSignal {
     }
 
     pub(super) fn report(&self, context: SignalContext) -> WatchSignal {
-        let [fast, late] = self.e_values().map(|(e, part)| evidence(e, context.alpha * part));
-        let percent = self.own.share() * 100.0;
-        let detail = match &self.alone {
-            _ if self.own.total == 0 => "no samples yet".into(),
+        let [fast, late] = self
+            .e_values()
+            .map(|(e_value, alpha_share)| evidence(e_value, context.alpha * alpha_share));
+        let percent = self.new.share() * 100.0;
+        let detail = match &self.solo_tests {
+            _ if self.new.total == 0 => "no samples yet".into(),
             Some((rate, _)) => {
                 format!("{percent:.1} % against a limit of {:.1} %", rate.limit() * 100.0)
             }
             None => format!("{percent:.1} % against {:.1} %", self.old.share() * 100.0),
         };
+
         WatchSignal {
             name: "errors".into(),
-            samples: self.own.total,
+            samples: self.new.total,
             evidence: fast.max(late),
             detail,
         }
@@ -88,12 +97,14 @@ impl ErrorSignal {
 
     /// Returns the e-values of the latest phase, each with its part of the false-alarm rate.
     fn e_values(&self) -> [(f64, f64); 2] {
-        match (&self.alone, &self.split) {
-            (Some((rate, late)), _) => [(rate.e_value(), RATE_PART), (late.e_value(), LATE_PART)],
-            (_, Some((ratio, late))) => {
-                [(ratio.e_value(), RATIO_PART), (late.e_value(), LATE_PART)]
+        match (&self.solo_tests, &self.split_tests) {
+            (Some((rate, late_bet)), _) => {
+                [(rate.e_value(), RATE_ALPHA_SHARE), (late_bet.e_value(), LATE_ALPHA_SHARE)]
             }
-            (None, None) => [(1.0, LATE_PART); 2],
+            (_, Some((ratio, late_bet))) => {
+                [(ratio.e_value(), RATIO_ALPHA_SHARE), (late_bet.e_value(), LATE_ALPHA_SHARE)]
+            }
+            (None, None) => [(1.0, LATE_ALPHA_SHARE); 2],
         }
     }
 
@@ -104,12 +115,13 @@ impl ErrorSignal {
         is_new: bool,
         weight: f64,
     ) -> Option<String> {
-        let first = ErrorRatio::new(weight, context.alpha * RATIO_PART).ok()?;
-        let (ratio, late) = self.split.get_or_insert((first, Bet::default()));
+        let initial_test = ErrorRatio::new(weight, context.alpha * RATIO_ALPHA_SHARE).ok()?;
+        let (ratio, late_bet) = self.split_tests.get_or_insert((initial_test, Bet::default()));
         ratio.set_weight(weight).ok()?;
-        late.settle(capped_payoff(is_new, weight), true, is_new);
+
+        late_bet.settle(capped_payoff(is_new, weight), true, is_new);
         let has_crossed = ratio.observe(is_new);
-        let counts = crossing(context, has_crossed.then(|| ratio.counts()), late)?;
+        let counts = counts_if_crossed(context, has_crossed.then(|| ratio.counts()), late_bet)?;
         Some(format!(
             "{counts} errors came from revision {} at {:.1} % of the traffic, too many to be chance",
             context.revision,
@@ -118,17 +130,22 @@ impl ErrorSignal {
     }
 
     fn observe_alone(&mut self, context: SignalContext, is_error: bool) -> Option<String> {
-        let (rate, late) = self.alone.get_or_insert_with(|| {
-            let known = if self.old.total > self.reported.total { self.old } else { self.reported };
-            let old = *self.baseline.get_or_insert(known);
+        let (rate, late_bet) = self.solo_tests.get_or_insert_with(|| {
+            let larger_sample =
+                if self.old.total > self.reported.total { self.old } else { self.reported };
+            let old = *self.baseline.get_or_insert(larger_sample);
             // A bound for a few requests without an error would let a broken revision pass.
-            let risk = context.alpha * BASELINE_PART;
+            let risk = context.alpha * BASELINE_ALPHA_SHARE;
             let bound = if old.events == 0 { 0.0 } else { old.upper_bound(risk) };
-            (ErrorRate::new(bound.max(RATE_FLOOR), context.alpha * RATE_PART), Bet::default())
+            (
+                ErrorRate::new(bound.max(RATE_FLOOR), context.alpha * RATE_ALPHA_SHARE),
+                Bet::default(),
+            )
         });
-        late.settle(capped_payoff(is_error, rate.limit()), true, is_error);
+
+        late_bet.settle(capped_payoff(is_error, rate.limit()), true, is_error);
         let has_crossed = rate.observe(is_error);
-        let counts = crossing(context, has_crossed.then(|| rate.counts()), late)?;
+        let counts = counts_if_crossed(context, has_crossed.then(|| rate.counts()), late_bet)?;
         Some(format!(
             "{counts} requests failed while revision {} served alone; at most {:.1} % were expected",
             context.revision,
@@ -137,14 +154,19 @@ impl ErrorSignal {
     }
 }
 
-/// If a test has crossed its threshold, returns the counts that show why, such as `4 of 4`. `fast`
-/// holds the counts of the fast test if that has crossed.
-fn crossing(context: SignalContext, fast: Option<(u64, u64)>, late: &Bet) -> Option<String> {
-    if fast.is_none() && late.e_value() * context.alpha * LATE_PART < 1.0 {
+/// If a test has crossed its threshold, returns the counts that show why, such as `4 of 4`.
+/// `fast_counts` is set if the fast test has crossed.
+fn counts_if_crossed(
+    context: SignalContext,
+    fast_counts: Option<(u64, u64)>,
+    late_bet: &Bet,
+) -> Option<String> {
+    if fast_counts.is_none() && late_bet.e_value() * context.alpha * LATE_ALPHA_SHARE < 1.0 {
         return None;
     }
-    let recent = late.recent().new;
-    Some(match fast {
+
+    let recent = late_bet.recent().new;
+    Some(match fast_counts {
         Some((events, total)) if total <= TOTAL_SHOWN_MAX => format!("{events} of {total}"),
         _ => format!("{} of the last {}", recent.events, recent.total),
     })

@@ -64,7 +64,7 @@ impl Event {
                 *ms > if is_new { *new_ms } else { *old_ms }
             }
             (Self::Below(limit), WatchValue::Number(number)) => *number < *limit,
-            (Self::Equal(wanted), _) => wanted == value,
+            (Self::Equal(expected), _) => expected == value,
             (Self::RareLabel { group, frequent }, WatchValue::Label(label)) => {
                 !frequent.contains(value) && group_of(label) == *group
             }

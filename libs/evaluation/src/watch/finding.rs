@@ -24,6 +24,7 @@ impl Finding<'_> {
             Event::Slow { old_ms, .. } => format!(" above {old_ms:.1} ms"),
             Event::Below(_) | Event::Equal(_) | Event::RareLabel { .. } => String::new(),
         };
+
         let RevisionCounts { new, old } = self.counts;
         format!(
             "{subject} was {} in {} of the last {} samples of revision {revision} ({:.1} %), against \

@@ -33,18 +33,19 @@ impl FrozenSample {
 /// Chooses events with a fifth of the sample and counts them in the rest, because counts in the
 /// values that chose them would be biased.
 fn count_events(measure: &Measure, sample: &[&WatchValue]) -> Vec<(Shift, EventCount)> {
-    // Steps of the golden ratio do not fall in with periodic traffic.
+    // Steps of the golden ratio do not align with periodic traffic.
     let mut position = 0_u32;
-    let (choosing, counting): (Vec<&WatchValue>, Vec<&WatchValue>) =
+    let (selection_values, holdout_values): (Vec<&WatchValue>, Vec<&WatchValue>) =
         sample.iter().partition(|_| {
             position = position.wrapping_add(0x9e37_79b9);
             position < u32::MAX / 5
         });
+
     let count = |shift: Shift| {
-        let events = counting.iter().filter(|value| shift.event.occurs(value, false)).count();
-        (shift, EventCount { events: events as u64, total: counting.len() as u64 })
+        let events = holdout_values.iter().filter(|value| shift.event.occurs(value, false)).count();
+        (shift, EventCount { events: events as u64, total: holdout_values.len() as u64 })
     };
-    measure.shifts(&choosing).into_iter().map(count).collect()
+    measure.shifts(&selection_values).into_iter().map(count).collect()
 }
 
 /// Tests whether any event's probability is beyond its confidence bound plus the tolerance.
@@ -60,13 +61,13 @@ impl FrozenTest {
     /// `risk` is the accepted probability that sampling error makes any bound too tight.
     pub(super) fn new(measure: &Measure, sample: FrozenSample, risk: f64) -> Self {
         let risk = risk / sample.counts.len() as f64;
-        let start = |(shift, count): &(Shift, EventCount)| {
-            let others = count.total.saturating_sub(count.events);
+        let start_bet = |(shift, count): &(Shift, EventCount)| {
+            let non_events = count.total.saturating_sub(count.events);
             let agreeing =
-                if shift.rises { *count } else { EventCount { events: others, ..*count } };
+                if shift.rises { *count } else { EventCount { events: non_events, ..*count } };
             (agreeing.upper_bound(risk) + measure.tolerance(), Bet::default())
         };
-        Self { bets: sample.counts.iter().map(start).collect(), sample, e_value: 1.0 }
+        Self { bets: sample.counts.iter().map(start_bet).collect(), sample, e_value: 1.0 }
     }
 
     pub(super) fn observe(&mut self, value: &WatchValue) {
@@ -84,8 +85,8 @@ impl FrozenTest {
     }
 
     pub(super) fn finding(&self) -> Option<Finding<'_>> {
-        let all = self.bets.iter().map(|(_, bet)| bet).zip(&self.sample.counts);
-        let (bet, (shift, old)) = all.max_by(|a, b| a.0.e_value().total_cmp(&b.0.e_value()))?;
+        let bets = self.bets.iter().map(|(_, bet)| bet).zip(&self.sample.counts);
+        let (bet, (shift, old)) = bets.max_by(|a, b| a.0.e_value().total_cmp(&b.0.e_value()))?;
         let counts = RevisionCounts { new: bet.recent().new, old: *old };
         Some(Finding { event: &shift.event, counts })
     }

@@ -10,9 +10,9 @@ use super::event::{Event, LABEL_GROUPS, Shift, WatchValue, rounded};
 
 /// A slowdown that is accepted in addition to the tolerance, because placement alone causes it.
 const LATENCY_SLACK_MS: f64 = 1.0;
-/// The most values of a field whose shares are tested one by one.
+/// Maximum number of a field's values whose shares are tested individually.
 const FREQUENT_VALUES_MAX: usize = 12;
-/// The least share of such a value.
+/// Minimum share of a value that is tested individually.
 const FREQUENT_SHARE_MIN: f64 = 0.02;
 
 /// Identifies a signal other than errors.
@@ -86,19 +86,19 @@ impl Measure {
     /// Chooses the shifts to test from a sample of the old revision.
     pub(super) fn shifts(&self, sample: &[&WatchValue]) -> Vec<Shift> {
         let numbers = sorted_numbers(sample);
-        let rise = |event| Shift { event, rises: true };
+        let rising = |event| Shift { event, rises: true };
         match self {
             Self::Latency(timing) | Self::FirstByte(timing) => {
                 let factor = 1.0 + f64::from(timing.tolerance_permille) / 1e3;
-                let slow =
+                let slow_event =
                     |old_ms| Event::Slow { old_ms, new_ms: old_ms * factor + LATENCY_SLACK_MS };
                 quantile(&numbers, timing.quantile_permille)
-                    .map(slow)
-                    .map(rise)
+                    .map(slow_event)
+                    .map(rising)
                     .into_iter()
                     .collect()
             }
-            Self::Feedback(_) => below_deciles(&numbers, 0..=10).into_iter().map(rise).collect(),
+            Self::Feedback(_) => below_deciles(&numbers, 0..=10).into_iter().map(rising).collect(),
             Self::Field(_) => field_shifts(sample, &numbers),
         }
     }
@@ -106,34 +106,37 @@ impl Measure {
     /// Summarizes a sample that is not empty, such as `p95 120.0 ms`.
     pub(super) fn summary(&self, sample: &[&WatchValue]) -> String {
         let numbers = sorted_numbers(sample);
-        let at = |permille| quantile(&numbers, permille).unwrap_or_default();
+        let quantile_at = |permille| quantile(&numbers, permille).unwrap_or_default();
+
         if let Some(LatencyWatch { quantile_permille, .. }) = self.timing() {
             let percent = f64::from(quantile_permille) / 10.0;
-            return format!("p{percent} {:.1} ms", at(quantile_permille));
+            return format!("p{percent} {:.1} ms", quantile_at(quantile_permille));
         }
         if let Self::Feedback(_) = self {
             let mean = numbers.iter().map(|number| number / numbers.len() as f64).sum();
             return format!("mean {}", rounded(mean));
         }
+
         match by_frequency(sample).first() {
             Some((value, count))
                 if numbers.len() * 2 <= sample.len() || count * 5 > sample.len() =>
             {
                 format!("{value} in {} %", count * 100 / sample.len())
             }
-            _ => format!("median {}", rounded(at(500))),
+            _ => format!("median {}", rounded(quantile_at(500))),
         }
     }
 }
 
 fn field_shifts(sample: &[&WatchValue], numbers: &[f64]) -> Vec<Shift> {
-    let least = (sample.len() as f64 * FREQUENT_SHARE_MIN).max(2.0);
+    let count_min = (sample.len() as f64 * FREQUENT_SHARE_MIN).max(2.0);
     let frequent: Vec<WatchValue> = by_frequency(sample)
         .into_iter()
-        .filter(|(value, count)| *count as f64 >= least && **value != WatchValue::Missing)
+        .filter(|(value, count)| *count as f64 >= count_min && **value != WatchValue::Missing)
         .take(FREQUENT_VALUES_MAX)
         .map(|(value, _)| value.clone())
         .collect();
+
     let values = frequent.iter().cloned().chain([WatchValue::Missing]).map(Event::Equal);
     let events = below_deciles(numbers, 1..=9).into_iter().chain(values);
     let mut shifts = Vec::new();
@@ -141,6 +144,7 @@ fn field_shifts(sample: &[&WatchValue], numbers: &[f64]) -> Vec<Shift> {
         let event = |group| Event::RareLabel { group, frequent: frequent.clone() };
         shifts.extend((0..LABEL_GROUPS).map(|group| Shift { event: event(group), rises: true }));
     }
+
     // Of shifts with equal evidence the last explains an alarm, so the most specific come last.
     for event in events {
         shifts.extend([false, true].map(|rises| Shift { event: event.clone(), rises }));

@@ -46,15 +46,18 @@ impl RevisionMonitor {
         let inherited = predecessor.filter(|old| old.spec.revision == spec.old_revision);
         let inherited = inherited.map_or(&[][..], |old| &old.signals);
         let signal = |measure: Measure| {
-            let same = inherited.iter().find(|old| old.measure.key() == measure.key());
-            ValueSignal::new(measure, same)
+            let old_signal = inherited.iter().find(|old| old.measure.key() == measure.key());
+            ValueSignal::new(measure, old_signal)
         };
         let signals = Measure::all(&spec.settings).map(signal).collect();
+
         let mut errors = ErrorSignal::default();
         let counts_more_errors = spec.settings.feedback.is_none()
             && predecessor.is_some_and(|old| old.spec.settings.feedback.is_some());
-        let comparable = predecessor.filter(|_| !counts_more_errors);
-        errors.old = comparable.map(|old| old.errors.own).unwrap_or_default();
+        if !counts_more_errors && let Some(predecessor) = predecessor {
+            errors.old = predecessor.errors.new;
+        }
+
         let context = context(&spec, gateways);
         Self { spec, context, errors, counts_more_errors, signals, baseline_changed: false }
     }
@@ -92,8 +95,8 @@ impl RevisionMonitor {
 
     /// Returns the explanation if a test has crossed its threshold. The text names the revision.
     pub fn crossing(&self) -> Option<&str> {
-        let other = || self.signals.iter().find_map(|signal| signal.reason.as_deref());
-        self.errors.reason.as_deref().or_else(other)
+        let value_alarm = || self.signals.iter().find_map(|signal| signal.alarm_reason.as_deref());
+        self.errors.alarm_reason.as_deref().or_else(value_alarm)
     }
 
     pub fn baseline(&self) -> WatchBaseline {
@@ -121,14 +124,14 @@ impl RevisionMonitor {
     }
 
     pub fn signals(&self) -> Vec<WatchSignal> {
-        let others = self.signals.iter().map(|signal| signal.report(self.context));
-        [self.errors.report(self.context)].into_iter().chain(others).collect()
+        let value_signals = self.signals.iter().map(|signal| signal.report(self.context));
+        [self.errors.report(self.context)].into_iter().chain(value_signals).collect()
     }
 }
 
 fn context(spec: &MonitorSpec, gateways: u32) -> SignalContext {
     let signals = 1 + Measure::all(&spec.settings).count();
-    let joint = f64::from(spec.settings.false_alarm_permille.clamp(1, 1_000)) / 1e3;
-    let alpha = joint / f64::from(gateways.max(1)) / signals as f64;
+    let joint_alpha = f64::from(spec.settings.false_alarm_permille.clamp(1, 1_000)) / 1e3;
+    let alpha = joint_alpha / f64::from(gateways.max(1)) / signals as f64;
     SignalContext { revision: spec.revision, old_revision: spec.old_revision, alpha }
 }

@@ -75,6 +75,7 @@ impl SampleFilter {
         if is_timing && now_ms < self.next_timing_ms {
             return false;
         }
+
         if self.users.len() >= USERS_MAX {
             self.users.clear();
         }

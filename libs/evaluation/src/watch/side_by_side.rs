@@ -22,7 +22,7 @@ const SHARE_MEMORY: f64 = 100.0;
 /// which keeps the variance low.
 #[derive(Debug, Default)]
 pub(super) struct SplitTest {
-    old: LatestValues<SAMPLE_MAX>,
+    old_values: LatestValues<SAMPLE_MAX>,
     old_count: u64,
     bets: Vec<SplitBet>,
     e_value: f64,
@@ -46,7 +46,8 @@ impl SplitTest {
         weight: f64,
     ) {
         let margin = measure.tolerance() * weight * (1.0 - weight);
-        let side = f64::from(is_new) - weight;
+        let centred_assignment = f64::from(is_new) - weight;
+
         let mut sum = 0.0;
         for SplitBet { shift, old_share, bet } in &mut self.bets {
             let occurs = shift.event.occurs(value, is_new);
@@ -58,13 +59,14 @@ impl SplitTest {
             } else {
                 ((1.0 - weight) * c).max(weight * (1.0 - c))
             };
-            bet.settle((side * (y - c) - margin) / (scale + margin), is_new, occurs);
+            bet.settle((centred_assignment * (y - c) - margin) / (scale + margin), is_new, occurs);
             sum += bet.e_value();
             if !is_new {
                 *old_share += (y - c) / SHARE_MEMORY;
             }
         }
         self.e_value = sum / self.bets.len().max(1) as f64;
+
         if !is_new {
             self.sample_old(measure, value);
         }
@@ -80,23 +82,24 @@ impl SplitTest {
     }
 
     fn sample_old(&mut self, measure: &Measure, value: &WatchValue) {
-        self.old.push(value);
+        self.old_values.push(value);
         self.old_count += 1;
-        if let (Some(_), [only]) = (measure.timing(), self.bets.as_mut_slice()) {
+
+        if let (Some(_), [sole_bet]) = (measure.timing(), self.bets.as_mut_slice()) {
             if self.old_count.is_multiple_of(QUANTILE_INTERVAL)
-                && let Some(shift) = measure.shifts(&self.old.last(SAMPLE_MAX)).pop()
+                && let Some(shift) = measure.shifts(&self.old_values.last(SAMPLE_MAX)).pop()
             {
-                only.shift = shift;
+                sole_bet.shift = shift;
             }
         } else if SPLIT_ROUNDS.contains(&self.old_count) {
-            let sample = self.old.last(SAMPLE_MAX);
-            let start = |shift: Shift| {
+            let sample = self.old_values.last(SAMPLE_MAX);
+            let start_bet = |shift: Shift| {
                 let agreeing =
-                    sample.iter().filter(|v| shift.event.occurs(v, false) == shift.rises);
+                    sample.iter().filter(|value| shift.event.occurs(value, false) == shift.rises);
                 let old_share = agreeing.count() as f64 / sample.len() as f64;
                 SplitBet { shift, old_share, bet: Bet::default() }
             };
-            self.bets = measure.shifts(&sample).into_iter().map(start).collect();
+            self.bets = measure.shifts(&sample).into_iter().map(start_bet).collect();
             self.e_value = 1.0;
         }
     }

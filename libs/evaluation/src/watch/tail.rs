@@ -5,37 +5,40 @@ use statrs::function::beta::ln_beta;
 
 /// Returns ln ∫ₓ¹ pᵃ⁻¹ (1−p)ᵇ⁻¹ dp, for positive a and b and `0 < x < 1`.
 pub(crate) fn ln_beta_upper(a: f64, b: f64, x: f64) -> f64 {
-    let ln_front = a * x.ln() + b * (-x).ln_1p();
+    let ln_prefactor = a * x.ln() + b * (-x).ln_1p();
     // The continued fraction converges fast on the side of the mode where the integral is small.
     if 1.0 - x < (b + 1.0) / (a + b + 2.0) {
-        return ln_front - b.ln() + fraction(b, a, 1.0 - x).ln();
+        return ln_prefactor - b.ln() + continued_fraction(b, a, 1.0 - x).ln();
     }
-    let whole = ln_beta(a, b);
-    let lower = ln_front - a.ln() + fraction(a, b, x).ln();
-    whole + (-(lower - whole).exp().min(1.0)).ln_1p()
+    let ln_complete = ln_beta(a, b);
+    let ln_lower = ln_prefactor - a.ln() + continued_fraction(a, b, x).ln();
+    ln_complete + (-(ln_lower - ln_complete).exp().min(1.0)).ln_1p()
 }
 
 /// Evaluates the continued fraction of the incomplete Beta function (DLMF 8.17.22) by Lentz's
 /// method.
-fn fraction(a: f64, b: f64, x: f64) -> f64 {
+fn continued_fraction(a: f64, b: f64, x: f64) -> f64 {
     const TINY: f64 = 1e-300;
     // The number of terms grows with the square root of the counts.
     const TERMS_MAX: u32 = 100_000;
-    let keep = |value: f64| if value.abs() < TINY { TINY } else { value };
+    let nonzero = |value: f64| if value.abs() < TINY { TINY } else { value };
+
     let mut c = 1.0;
-    let mut d = 1.0 / keep(1.0 - (a + b) * x / (a + 1.0));
+    let mut d = 1.0 / nonzero(1.0 - (a + b) * x / (a + 1.0));
     let mut h = d;
     for term in 1..=TERMS_MAX {
         let m = f64::from(term);
         let even = m * (b - m) * x / ((a + 2.0 * m - 1.0) * (a + 2.0 * m));
-        d = 1.0 / keep(1.0 + even * d);
-        c = keep(1.0 + even / c);
+        d = 1.0 / nonzero(1.0 + even * d);
+        c = nonzero(1.0 + even / c);
         h *= d * c;
+
         let odd = -(a + m) * (a + b + m) * x / ((a + 2.0 * m) * (a + 2.0 * m + 1.0));
-        d = 1.0 / keep(1.0 + odd * d);
-        c = keep(1.0 + odd / c);
+        d = 1.0 / nonzero(1.0 + odd * d);
+        c = nonzero(1.0 + odd / c);
         let step = d * c;
         h *= step;
+
         if (step - 1.0).abs() < 1e-15 {
             break;
         }

@@ -40,6 +40,7 @@ impl<'a> Draw<'a> {
         if self.layout != Layout::Clustered {
             return (0..self.units).map(|_| self.random.normal()).collect();
         }
+
         let mut values = Vec::new();
         for _ in 0..self.units {
             let shared = self.random.normal();
@@ -51,7 +52,7 @@ impl<'a> Draw<'a> {
     }
 
     /// Returns two models' standard normal values, with a correlation of 0.8.
-    fn pairs(&mut self) -> [Vec<f64>; 2] {
+    fn correlated_normals(&mut self) -> [Vec<f64>; 2] {
         let first = self.normals();
         let second = first.iter().zip(self.normals()).map(|(a, b)| 0.8 * a + 0.6 * b).collect();
         [first, second]
@@ -80,42 +81,46 @@ pub(super) enum Population {
 impl Population {
     /// Returns `None` if the metric is undefined for the sample, which never passes.
     pub(super) fn sample(self, draw: &mut Draw<'_>) -> Option<ConditionSample> {
-        let [first, second] = draw.pairs();
+        let [first, second] = draw.correlated_normals();
         let n = first.len();
         let weights = (draw.layout == Layout::Weighted).then(|| exp(&draw.normals(), 1.0));
         let clusters = (draw.layout == Layout::Clustered)
             .then(|| ((0..n).map(|example| example / CLUSTER_SIZE).collect(), draw.units));
-        let values =
-            |candidate, other, binary| SampleData::Values(Values { candidate, other, binary });
+
+        let values = |candidate, baseline, binary| {
+            SampleData::Values(Values { candidate, baseline, binary })
+        };
         let data = match self {
-            Self::Share(p) => values(below(&first, p, 1.0), None, true),
+            Self::Share(p) => values(two_valued(&first, p, 1.0), None, true),
             Self::PairedShare => {
-                values(below(&first, 0.9, 1.0), Some(below(&second, 0.92, 1.0)), true)
+                values(two_valued(&first, 0.9, 1.0), Some(two_valued(&second, 0.92, 1.0)), true)
             }
             Self::Normal => values(first, None, false),
             Self::LogNormal => values(exp(&first, 1.0), None, false),
             Self::PairedLogNormal => values(exp(&first, 1.0), Some(exp(&second, 0.8)), false),
-            Self::RareZeros => values(below(&first, 0.95, 0.9), None, false),
+            Self::RareZeros => values(two_valued(&first, 0.95, 0.9), None, false),
             Self::Set { metric, paired } => {
-                let (metric, latent) = (SetMetric::parse(metric)?, draw.normals());
-                let all: Vec<usize> = (0..n).collect();
+                let metric = SetMetric::parse(metric)?;
+                let latent = draw.normals();
+                let examples: Vec<usize> = (0..n).collect();
                 let score = |noise: &[f64], skill| {
                     let predictions = predictions(&latent, noise, skill);
-                    set_metrics::score(&metric, &predictions, &all, weights.as_deref()).ok()
+                    set_metrics::score(&metric, &predictions, &examples, weights.as_deref()).ok()
                 };
-                let other = if paired { Some(score(&second, 2.8)?) } else { None };
-                SampleData::Set { candidate: score(&first, 2.5)?, other, metric }
+                let baseline = if paired { Some(score(&second, 2.8)?) } else { None };
+                SampleData::Set { candidate: score(&first, 2.5)?, baseline, metric }
             }
         };
         Some(ConditionSample { data, clusters, weights })
     }
 
     /// Returns the true value or difference. That of a set metric is measured on `n` examples.
-    pub(super) fn truth(self, stat: Stat, n: usize) -> f64 {
+    pub(super) fn true_value(self, stat: Stat, n: usize) -> f64 {
         let log_normal = |sigma: f64| match stat {
             Stat::Mean => (sigma * sigma / 2.0).exp(),
             Stat::Quantile(q) => (sigma * normal_quantile_upper(1.0 - q)).exp(),
         };
+
         match self {
             Self::Share(p) => p,
             Self::PairedShare => -0.02,
@@ -125,8 +130,9 @@ impl Population {
             Self::RareZeros => 0.95 * 0.9,
             Self::Set { .. } => {
                 let sample = self.sample(&mut Draw::new(&mut Random::new(0), Layout::Plain, n));
-                let (ours, theirs) = crate::gate::figures::values(stat, &sample.expect("defined"));
-                ours - theirs.unwrap_or(0.0)
+                let (candidate, baseline) =
+                    crate::gate::figures::values(stat, &sample.expect("defined"));
+                candidate - baseline.unwrap_or(0.0)
             }
         }
     }
@@ -137,7 +143,7 @@ fn exp(normals: &[f64], sigma: f64) -> Vec<f64> {
 }
 
 /// Returns `value` for a share `p` of the examples and 0 for the others.
-fn below(normals: &[f64], p: f64, value: f64) -> Vec<f64> {
+fn two_valued(normals: &[f64], p: f64, value: f64) -> Vec<f64> {
     let limit = normal_quantile_upper(1.0 - p);
     normals.iter().map(|z| if *z < limit { value } else { 0.0 }).collect()
 }
@@ -146,12 +152,13 @@ fn below(normals: &[f64], p: f64, value: f64) -> Vec<f64> {
 /// regression, it predicts `latent` with an error of 1 / `skill`.
 fn predictions(latent: &[f64], noise: &[f64], skill: f64) -> Predictions {
     let (mut truth, mut predicted, mut scores) = (Labels::default(), Labels::default(), Vec::new());
-    for (class, noise) in below(latent, 0.3, 1.0).iter().zip(noise) {
+    for (class, noise) in two_valued(latent, 0.3, 1.0).iter().zip(noise) {
         let logit = skill * (class - 0.5) + noise;
         truth.push(Some(&[*class as u32]));
         predicted.push(Some(&[u32::from(logit > 0.0)]));
         scores.push(1.0 / (1.0 + (-2.0 * logit).exp()));
     }
+
     let numbers = latent.iter().zip(noise).map(|(y, noise)| y + noise / skill).collect();
     Predictions {
         starts: (0..=latent.len() as u32).collect(),

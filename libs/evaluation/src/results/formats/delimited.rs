@@ -37,13 +37,14 @@ pub(super) fn read(
         }
         other => other?,
     };
+
     decimal_comma::convert(source, &mut table, records.dialect.delimiter)?;
     Ok(table)
 }
 
 /// What was unusual about a file's lines. Positions are byte offsets.
 #[derive(Debug, Default)]
-struct Findings {
+struct Irregularities {
     repeated_headers: usize,
     empty_rows: usize,
     is_from_csv_library: bool,
@@ -54,49 +55,59 @@ struct Findings {
 }
 
 fn read_table(source: &mut Source<'_>, mut records: Records<'_>) -> Result<RawTable, ResultsError> {
-    let (text, delimiter) = (records.text, records.dialect.delimiter);
+    let text = records.text;
+    let delimiter = records.dialect.delimiter;
     let bad_quote = |source: &Source<'_>, quote: BadQuote| {
         let problem = format!("a quote opens here and {}; {QUOTE_REMEDY}", quote.problem);
         source.error_at(text.as_bytes(), quote.offset, problem)
     };
+
     let mut record = Record::default();
-    if !records.read_filled(&mut record).map_err(|quote| bad_quote(source, quote))? {
+    if !records.read_non_blank(&mut record).map_err(|quote| bad_quote(source, quote))? {
         return Ok(RawTable::new(source.file));
     }
     source.check_size(0, record.len())?;
     let header = Header::new(source, &record);
     let has_row_names = has_row_names(&record, records.clone());
+
     let mut columns = vec![RawColumn::default(); record.len() + usize::from(has_row_names)];
-    let mut findings =
-        Findings { is_from_csv_library: record.starts_with_quote, ..Findings::default() };
+    let mut irregularities = Irregularities {
+        is_from_csv_library: record.starts_with_quote,
+        ..Irregularities::default()
+    };
     let mut rows = 0;
     while records.read(&mut record).map_err(|quote| bad_quote(source, quote))? {
-        let refuse = |problem: String| source.error_at(text.as_bytes(), record.span.start, problem);
+        let row_error =
+            |problem: String| source.error_at(text.as_bytes(), record.span.start, problem);
+
         if record.is_blank() {
-            findings.empty_rows += usize::from(record.len() == columns.len() && record.len() > 1);
+            irregularities.empty_rows +=
+                usize::from(record.len() == columns.len() && record.len() > 1);
             continue;
         }
         if header.is_repeated_by(&record) {
-            findings.repeated_headers += 1;
+            irregularities.repeated_headers += 1;
             continue;
         }
         if header.resembles(&record) {
-            return Err(refuse(
+            return Err(row_error(
                 "a second header differs from the first; list the files separately instead of \
                  concatenating them"
                     .to_owned(),
             ));
         }
         if record.len() != columns.len() {
-            return Err(refuse(uneven_row(&record, header.names.len(), has_row_names)));
+            return Err(row_error(describe_uneven_row(&record, header.names.len(), has_row_names)));
         }
-        findings.inspect_quotes(&record, text, delimiter);
+
+        irregularities.inspect_quotes(&record, text, delimiter);
         rows += 1;
         source.check_size(rows, columns.len())?;
         for (column, cell) in columns.iter_mut().zip(record.cells()) {
             source.push(column, Cell::new(CellKind::Untyped, cell))?;
         }
     }
+
     let is_empty = |column: &RawColumn| column.iter().all(|cell| cell.text.trim().is_empty());
     if has_row_names && columns.last().is_some_and(is_empty) {
         return Err(source.error(
@@ -104,76 +115,81 @@ fn read_table(source: &mut Source<'_>, mut records: Records<'_>) -> Result<RawTa
              delimiter, or name every column",
         ));
     }
-    let mut warnings = findings.into_warnings(source, text)?;
-    let mut named = Vec::new();
+
+    let mut warnings = irregularities.into_warnings(source, text)?;
+    let mut named_columns = Vec::new();
     for (number, (name, column)) in
         (1..).zip(header.into_columns(has_row_names).into_iter().zip(columns))
     {
         match name {
-            Some(name) => named.push((name, column)),
+            Some(name) => named_columns.push((name, column)),
             None if is_empty(&column) => {}
             None => warnings
                 .push(format!("{}: column {number} has no name and is left out", source.file)),
         }
     }
-    Ok(RawTable { warnings, ..source.table(rows, named)? })
+    Ok(RawTable { warnings, ..source.table(rows, named_columns)? })
 }
 
 /// Returns whether rows start with a name that the header has no cell for, as R's `write.table`
 /// writes them. With commas, the extra cell could be half of `1,5`, so R's quotes are required.
 fn has_row_names(header: &Record, mut records: Records<'_>) -> bool {
     let mut row = Record::default();
-    records.read_filled(&mut row).unwrap_or(false)
+    records.read_non_blank(&mut row).unwrap_or(false)
         && row.len() == header.len() + 1
         && (records.dialect.delimiter != b','
             || (header.starts_with_quote && row.starts_with_quote))
 }
 
-fn uneven_row(record: &Record, names: usize, has_row_names: bool) -> String {
-    let first = if has_row_names {
-        format!(" and the first row {} cells", names + 1)
+fn describe_uneven_row(record: &Record, header_width: usize, has_row_names: bool) -> String {
+    let first_row_note = if has_row_names {
+        format!(" and the first row {} cells", header_width + 1)
     } else {
         String::new()
     };
-    let remedy = match (record.spans_lines, record.len() > names || has_row_names) {
+    let remedy = match (record.spans_lines, record.len() > header_width || has_row_names) {
         (true, _) => "a quote on this line joins it with the next ones",
         (false, true) => "name every column, and quote cells that contain the delimiter",
         (false, false) => "write every cell, and quote those that contain line breaks",
     };
+
     format!(
-        "the row has {} cells, but the header has {names} columns{first}; {remedy}",
+        "the row has {} cells, but the header has {header_width} columns{first_row_note}; {remedy}",
         record.len()
     )
 }
 
-impl Findings {
+impl Irregularities {
     /// Two stray quotes on different lines are valid CSV, but turn the rows between them into text.
     fn inspect_quotes(&mut self, record: &Record, text: &str, delimiter: u8) {
         self.is_from_csv_library |= record.has_escapes;
         if !record.spans_lines || self.probable_rows.is_some() {
             return;
         }
+
         let lines =
             text[record.span.clone()].split(['\r', '\n']).filter(|line| !line.trim().is_empty());
-        let mut numeric = vec![true; record.len()];
+        let mut is_numeric = vec![true; record.len()];
         for line in lines {
             let cells = line.split(char::from(delimiter));
             if cells.clone().count() != record.len() {
                 return;
             }
-            for (numeric, cell) in numeric.iter_mut().zip(cells) {
-                *numeric &= cell.trim().parse::<f64>().is_ok();
+            for (is_numeric, cell) in is_numeric.iter_mut().zip(cells) {
+                *is_numeric &= cell.trim().parse::<f64>().is_ok();
             }
         }
+
         self.possible_rows.get_or_insert(record.span.start);
-        if delimiter == b'\t' || numeric.contains(&true) {
+        if delimiter == b'\t' || is_numeric.contains(&true) {
             self.probable_rows = Some(record.span.start);
         }
     }
 
     fn into_warnings(self, source: &Source<'_>, text: &str) -> Result<Vec<String>, ResultsError> {
-        let (file, text) = (source.file, text.as_bytes());
-        let doubtful = match (self.is_from_csv_library, self.probable_rows) {
+        let file = source.file;
+        let text = text.as_bytes();
+        let suspect_offset = match (self.is_from_csv_library, self.probable_rows) {
             (false, Some(offset)) => {
                 let problem = format!(
                     "a quote opens here and encloses lines that look like rows; {QUOTE_REMEDY}"
@@ -183,19 +199,20 @@ impl Findings {
             (false, None) => self.possible_rows,
             (true, probable) => probable,
         };
+
         let mut warnings = Vec::new();
-        if let Some(line) = doubtful.map(|offset| line_at(text, offset)) {
+        if let Some(line) = suspect_offset.map(|offset| line_at(text, offset)) {
             warnings.push(format!(
                 "{file}, line {line}: a quoted cell contains lines that look like rows; they are \
                  read as its text"
             ));
         }
-        for (count, what) in
+        for (count, noun) in
             [(self.repeated_headers, "repeated header"), (self.empty_rows, "empty row")]
         {
             if count > 0 {
                 let plural = if count == 1 { "" } else { "s" };
-                warnings.push(format!("{file}: skipped {count} {what}{plural}"));
+                warnings.push(format!("{file}: skipped {count} {noun}{plural}"));
             }
         }
         Ok(warnings)

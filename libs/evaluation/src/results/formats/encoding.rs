@@ -24,16 +24,20 @@ pub(super) fn decompress<'a>(
     source: &mut Source<'_>,
     bytes: &'a [u8],
 ) -> Result<Cow<'a, [u8]>, ResultsError> {
-    if let Some((_, what)) = OTHER_FORMATS.iter().find(|(start, _)| bytes.starts_with(start)) {
+    if let Some((_, description)) = OTHER_FORMATS.iter().find(|(magic, _)| bytes.starts_with(magic))
+    {
         return Err(source.error(format!(
-            "the file is {what}; write CSV, TSV, JSON or Parquet, plain or compressed with gzip"
+            "the file is {description}; write CSV, TSV, JSON or Parquet, plain or \
+             compressed with gzip"
         )));
     }
     if !bytes.starts_with(b"\x1f\x8b") {
         return Ok(Cow::Borrowed(bytes));
     }
+
     let mut decoder = MultiGzDecoder::new(bytes);
-    let (mut plain, mut chunk) = (Vec::new(), vec![0; 64 << 10]);
+    let mut decompressed = Vec::new();
+    let mut chunk = vec![0; 64 << 10];
     loop {
         let length = decoder.read(&mut chunk).map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof => {
@@ -42,10 +46,10 @@ pub(super) fn decompress<'a>(
             _ => source.error(format!("the gzip data is damaged ({error}); write the file again")),
         })?;
         if length == 0 {
-            return Ok(Cow::Owned(plain));
+            return Ok(Cow::Owned(decompressed));
         }
         source.count_decompressed(length)?;
-        plain.extend_from_slice(&chunk[..length]);
+        decompressed.extend_from_slice(&chunk[..length]);
     }
 }
 
@@ -53,7 +57,7 @@ pub(super) fn decompress<'a>(
 /// more of them, which the parsers skip anyway.
 pub(super) fn text<'a>(source: &Source<'_>, bytes: &'a [u8]) -> Result<Cow<'a, str>, ResultsError> {
     const REMEDY: &str = "write the file with encoding='utf-8', or as \"CSV UTF-8\" in Excel";
-    let unit: fn([u8; 2]) -> u16 = match bytes {
+    let decode_unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, 0, 0, ..]
         | [0, 0, 0xfe, 0xff, ..]
         | [1..=0xff, 0, 0, 0, ..]
@@ -67,18 +71,19 @@ pub(super) fn text<'a>(source: &Source<'_>, bytes: &'a [u8]) -> Result<Cow<'a, s
         [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => u16::from_be_bytes,
         _ => {
             return std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
-                let at = error.valid_up_to();
+                let offset = error.valid_up_to();
                 let cause = match error.error_len() {
                     None => "the file is truncated, or in Latin-1 or Windows-1252",
                     Some(_) => "probably Latin-1 or Windows-1252",
                 };
                 let problem =
-                    format!("invalid UTF-8 (byte 0x{:02X}, {cause}); {REMEDY}", bytes[at]);
-                source.error_at(bytes, at, problem)
+                    format!("invalid UTF-8 (byte 0x{:02X}, {cause}); {REMEDY}", bytes[offset]);
+                source.error_at(bytes, offset, problem)
             });
         }
     };
-    let (units, odd) = bytes.as_chunks::<2>();
+
+    let (units, trailing_byte) = bytes.as_chunks::<2>();
     let mut text = String::with_capacity(units.len());
     let damaged = |text: &str| {
         source.error_at(
@@ -87,8 +92,8 @@ pub(super) fn text<'a>(source: &Source<'_>, bytes: &'a [u8]) -> Result<Cow<'a, s
             format!("invalid or truncated UTF-16; {REMEDY}"),
         )
     };
-    for character in char::decode_utf16(units.iter().copied().map(unit)) {
+    for character in char::decode_utf16(units.iter().copied().map(decode_unit)) {
         text.push(character.map_err(|_| damaged(&text))?);
     }
-    if odd.is_empty() { Ok(Cow::Owned(text)) } else { Err(damaged(&text)) }
+    if trailing_byte.is_empty() { Ok(Cow::Owned(text)) } else { Err(damaged(&text)) }
 }

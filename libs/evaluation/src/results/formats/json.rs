@@ -22,23 +22,29 @@ pub(super) fn read(
     text: &str,
     is_lines: bool,
 ) -> Result<ParsedFile, ResultsError> {
-    let next_value = |at: usize| {
+    let skip_whitespace = |position: usize| {
         text.len()
-            - text[at..].trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}').len()
+            - text[position..]
+                .trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
+                .len()
     };
-    let (mut rows, first) = (Rows::default(), next_value(0));
-    let mut at = first;
-    while at < text.len() {
-        let value = Json::parse(text, at).map_err(|invalid| {
+
+    let mut rows = Rows::default();
+    let first_position = skip_whitespace(0);
+    let mut position = first_position;
+    while position < text.len() {
+        let value = Json::parse(text, position).map_err(|invalid| {
             // A line that was cut short is noticed only on a later one.
-            let is_line = (is_lines || at > first) && text[at..].starts_with("{\"");
-            let offset = if is_line { at } else { invalid.offset };
+            let is_line =
+                (is_lines || position > first_position) && text[position..].starts_with("{\"");
+            let offset = if is_line { position } else { invalid.offset };
             let problem =
                 format!("invalid JSON: {}; write it with a JSON library", invalid.problem);
             source.error_at(text.as_bytes(), offset, problem)
         })?;
-        let end = next_value(at + value.text().len());
-        if at == first && end == text.len() && value.is_object() {
+        let end = skip_whitespace(position + value.text().len());
+
+        if position == first_position && end == text.len() && value.is_object() {
             // In a file of lines, this is a single row if it has a plain value such as an ID.
             if (!is_lines || value.entries().all(|(_, value)| value.is_list() || value.is_object()))
                 && let Some(table) = tables::read(source, text, value)?
@@ -49,11 +55,14 @@ pub(super) fn read(
                 return metrics::read(source, value).map(ParsedFile::Flat);
             }
         }
-        match value.is_list() {
-            true => value.items().try_for_each(|row| rows.push_object(source, text, row))?,
-            false => rows.push_object(source, text, value)?,
+
+        if value.is_list() {
+            value.items().try_for_each(|row| rows.push_object(source, text, row))?;
+        } else {
+            rows.push_object(source, text, value)?;
         }
-        at = end;
+        position = end;
     }
+
     rows.into_table(source).map(ParsedFile::Rows)
 }

@@ -29,6 +29,7 @@ pub(super) fn read(source: &mut Source<'_>, bytes: &[u8]) -> Result<RawTable, Re
     if bytes.is_empty() {
         return Ok(RawTable::new(source.file));
     }
+
     guard::check_footer(source, bytes)?;
     let bytes = Arc::new(Bytes::copy_from_slice(bytes));
     panics::contain(|| read_table(source, &bytes))
@@ -45,47 +46,58 @@ fn read_table(source: &mut Source<'_>, bytes: &Arc<Bytes>) -> Result<RawTable, R
     let metadata = ParquetMetaDataReader::new()
         .parse_and_finish(&**bytes)
         .map_err(|error| damaged(source, error))?;
-    let (file, groups) = (metadata.file_metadata(), metadata.row_groups());
-    let count = |value: i64| usize::try_from(value).ok();
-    let rows =
-        groups.iter().try_fold(0_usize, |sum, group| sum.checked_add(count(group.num_rows())?));
+    let file = metadata.file_metadata();
+    let row_groups = metadata.row_groups();
+
+    let to_usize = |value: i64| usize::try_from(value).ok();
+    let rows = row_groups
+        .iter()
+        .try_fold(0_usize, |sum, group| sum.checked_add(to_usize(group.num_rows())?));
     let rows = rows
-        .filter(|rows| count(file.num_rows()) == Some(*rows))
+        .filter(|rows| to_usize(file.num_rows()) == Some(*rows))
         .ok_or_else(|| damaged(source, "its row counts disagree"))?;
     let nodes = file.schema().get_fields();
     source.check_size(rows, nodes.len())?;
-    let groups: Vec<_> = groups.iter().filter(|group| group.num_rows() > 0).collect();
-    let mut values = 0_usize;
-    for chunk in groups.iter().flat_map(|group| group.columns()) {
+
+    let row_groups: Vec<_> = row_groups.iter().filter(|group| group.num_rows() > 0).collect();
+    let mut value_count = 0_usize;
+    for chunk in row_groups.iter().flat_map(|group| group.columns()) {
         guard::check_chunk(source, bytes, chunk)?;
-        values = values.saturating_add(chunk.num_values() as usize);
-        source.check_cells(values)?;
+        value_count = value_count.saturating_add(chunk.num_values() as usize);
+        source.check_cells(value_count)?;
     }
-    let (mut columns, mut first_leaf) = (Vec::new(), 0);
+
+    let mut columns = Vec::new();
+    let mut first_leaf = 0;
     for node in nodes {
         let field = Field::new(node).ok_or_else(|| {
-            let (name, limit) = (shorten(node.name()), field::DEPTH_MAX);
+            let name = shorten(node.name());
+            let limit = field::DEPTH_MAX;
             source.error(format!("`{name}` has more than {limit} levels of nesting; leave it out"))
         })?;
         let leaves = first_leaf..first_leaf + field.leaves.len();
         first_leaf = leaves.end;
+
         let mut column = RawColumn::default();
-        for group in &groups {
+        for group in &row_groups {
             let chunks = group.columns().get(leaves.clone()).filter(|chunks| !chunks.is_empty());
             let chunks = chunks.ok_or_else(|| damaged(source, "a column is missing"))?;
             read_group(source, bytes, &field, chunks, group.num_rows() as usize, &mut column)?;
         }
+
         let name = if field.name == "__index_level_0__" { INDEX_COLUMN } else { &field.name };
         columns.push((name.to_owned(), column));
     }
+
     let mut table = source.table(rows, columns)?;
     if let Some((name, index)) = range_index(file, rows)
         && !table.columns.contains_key(&name)
     {
-        let (mut column, mut text) = (RawColumn::default(), String::new());
+        let mut column = RawColumn::default();
+        let mut text = String::new();
         for value in index {
             text.clear();
-            let kind = scalar::number(&mut text, value);
+            let kind = scalar::write_number(&mut text, value);
             source.push(&mut column, Cell::new(kind, &text))?;
         }
         table.columns.append(&mut source.table(rows, [(name, column)])?.columns);
@@ -110,7 +122,8 @@ fn read_group(
         let reader = get_column_reader(chunk.column_descr_ptr(), Box::new(pages));
         leaves.push(Leaf::new(chunk.column_descr(), reader));
     }
-    let uneven = |source: &Source<'_>| {
+
+    let count_mismatch = |source: &Source<'_>| {
         damaged(source, format!("wrong number of values in `{}`", field.name))
     };
     let mut json = String::new();
@@ -118,11 +131,12 @@ fn read_group(
     for start in (0..=rows).step_by(BATCH_ROWS) {
         leaves.iter_mut().try_for_each(|leaf| leaf.read(source, BATCH_ROWS))?;
         for _ in start..rows.min(start + BATCH_ROWS) {
-            let cell = field.next_cell(&mut leaves, &mut json).ok_or_else(|| uneven(source))?;
+            let cell =
+                field.next_cell(&mut leaves, &mut json).ok_or_else(|| count_mismatch(source))?;
             source.push(column, cell)?;
         }
         if !leaves.iter().all(|leaf| leaf.batch.is_used_up()) {
-            return Err(uneven(source));
+            return Err(count_mismatch(source));
         }
     }
     Ok(())
@@ -135,6 +149,7 @@ fn range_index(file: &FileMetaData, rows: usize) -> Option<(String, impl Iterato
     let index = pandas["index_columns"].get(0).filter(|index| index["kind"] == "range")?;
     let bound = |key: &str| index[key].as_i64().map(i128::from);
     let (start, stop, step) = (bound("start")?, bound("stop")?, bound("step")?);
+
     // A tool that filters the rows may keep the metadata, which then no longer describes them.
     let length = (stop - start + step - step.signum()).checked_div(step)?;
     let name = index["name"].as_str().unwrap_or(INDEX_COLUMN).to_owned();

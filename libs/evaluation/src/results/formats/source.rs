@@ -69,7 +69,7 @@ impl Source<'_> {
         Ok(())
     }
 
-    /// Checks that there is room for this much more text.
+    /// Checks that this much more text is within the limit.
     pub(super) fn check_text(&self, bytes: usize) -> Result<(), ResultsError> {
         if self.budget.text_bytes + bytes > TEXT_BYTES_MAX {
             return Err(self.over_limit(format!("{} GiB of text in cells", TEXT_BYTES_MAX >> 30)));
@@ -86,7 +86,7 @@ impl Source<'_> {
         Ok(())
     }
 
-    /// Checks that there is room for a table of this size.
+    /// Checks that another table of this size is within the limits.
     pub(super) fn check_size(&self, rows: usize, columns: usize) -> Result<(), ResultsError> {
         if columns > COLUMNS_MAX {
             return Err(self.over_limit(format!("{COLUMNS_MAX} columns")));
@@ -110,6 +110,7 @@ impl Source<'_> {
         self.budget.rows += table.rows;
         self.budget.cells += table.rows * table.columns.len();
         self.budget.names.extend(table.columns.keys().cloned());
+
         if self.budget.rows.saturating_mul(self.budget.names.len()) > JOINED_CELLS_MAX {
             let limit = format!("{JOINED_CELLS_MAX} cells, counting the columns that a file lacks");
             return Err(self.over_limit(limit));
@@ -138,7 +139,7 @@ impl Source<'_> {
     pub(super) fn is_named(&self, name: &str, conventional: &[&str], roles: &[&str]) -> bool {
         let mapped = roles.iter().filter_map(|role| self.options.columns.get(*role));
         let mut names = mapped.map(String::as_str).chain(conventional.iter().copied());
-        names.any(|known| known.eq_ignore_ascii_case(name))
+        names.any(|candidate| candidate.eq_ignore_ascii_case(name))
     }
 
     /// Returns whether a column's name is that of an ID.
@@ -150,8 +151,8 @@ impl Source<'_> {
 
 /// Returns the 1-based line of a byte offset. Lines end with LF, CRLF or CR.
 pub(super) fn line_at(text: &[u8], offset: usize) -> u64 {
-    let ends_line = |at: &usize| match text[*at] {
-        b'\r' => text.get(at + 1) != Some(&b'\n'),
+    let ends_line = |position: &usize| match text[*position] {
+        b'\r' => text.get(position + 1) != Some(&b'\n'),
         byte => byte == b'\n',
     };
     1 + (0..offset.min(text.len())).filter(ends_line).count() as u64

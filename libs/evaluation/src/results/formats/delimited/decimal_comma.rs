@@ -27,7 +27,8 @@ impl Shape {
     fn of(text: &str) -> Self {
         let text = text.trim();
         let number = text.strip_prefix(['-', '+']).unwrap_or(text);
-        let (whole, rest) = number.split_at(number.bytes().take_while(u8::is_ascii_digit).count());
+        let (integer_part, rest) =
+            number.split_at(number.bytes().take_while(u8::is_ascii_digit).count());
         if rest.is_empty()
             || ["NA", "N/A", "NaN", "null", "None", "inf"]
                 .iter()
@@ -35,25 +36,32 @@ impl Shape {
         {
             return Self::Neutral;
         }
+
         let is_digits =
             |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         let is_exponent = |text: &str| is_digits(text.strip_prefix(['-', '+']).unwrap_or(text));
         let fraction = rest.strip_prefix([',', '.']).unwrap_or_default();
-        let is_decimal = !whole.is_empty()
-            && (whole == "0" || !whole.starts_with('0'))
+        let is_decimal = !integer_part.is_empty()
+            && (integer_part == "0" || !integer_part.starts_with('0'))
             && match fraction.split_once(['e', 'E']) {
                 Some((digits, exponent)) => is_digits(digits) && is_exponent(exponent),
                 None => is_digits(fraction),
             };
-        let thousands =
-            whole.len() <= 3 && whole != "0" && fraction.len() == 3 && is_digits(fraction);
+        let may_be_thousands = integer_part.len() <= 3
+            && integer_part != "0"
+            && fraction.len() == 3
+            && is_digits(fraction);
         let is_grouping = |c: char| c.is_ascii_digit() || c.is_whitespace() || ",.'".contains(c);
-        match (is_decimal, rest.starts_with(','), thousands) {
+
+        match (is_decimal, rest.starts_with(','), may_be_thousands) {
             (true, true, false) => Self::Comma,
             (true, true, true) => Self::CommaOrThousands,
             (true, false, false) => Self::Point,
             (true, false, true) => Self::PointOrThousands,
-            _ if !whole.is_empty() && rest.contains(',') && rest.chars().all(is_grouping) => {
+            _ if !integer_part.is_empty()
+                && rest.contains(',')
+                && rest.chars().all(is_grouping) =>
+            {
                 Self::Digits
             }
             _ if number.parse::<f64>().is_ok() => Self::Neutral,
@@ -67,13 +75,13 @@ const POINTS: [Shape; 2] = [Shape::Point, Shape::PointOrThousands];
 
 /// The number of cells of each shape in a column.
 #[derive(Debug, Clone, Copy, Default)]
-struct Census([usize; 7]);
+struct ShapeCounts([usize; 7]);
 
-impl Census {
+impl ShapeCounts {
     fn of(column: &RawColumn) -> Self {
-        let mut census = Self::default();
-        column.iter().for_each(|cell| census.0[Shape::of(cell.text) as usize] += 1);
-        census
+        let mut counts = Self::default();
+        column.iter().for_each(|cell| counts.0[Shape::of(cell.text) as usize] += 1);
+        counts
     }
 
     fn has(&self, shapes: &[Shape]) -> bool {
@@ -106,59 +114,67 @@ pub(super) fn convert(
             &["y_true", "y_pred"],
         )
     };
+
     if !table.columns.values().any(|column| column.contains(',')) {
         return Ok(());
     }
-    let columns: Vec<(&String, Census, &mut RawColumn)> = (table.columns.iter_mut())
+
+    let columns: Vec<(&String, ShapeCounts, &mut RawColumn)> = (table.columns.iter_mut())
         .filter(|(name, _)| !is_code(name))
-        .map(|(name, column)| (name, Census::of(column), column))
+        .map(|(name, column)| (name, ShapeCounts::of(column), column))
         .collect();
-    let any = |test: &dyn Fn(&str, &Census) -> bool| {
-        columns.iter().any(|(name, census, _)| test(name, census))
+    let any_column = |predicate: &dyn Fn(&str, &ShapeCounts) -> bool| {
+        columns.iter().any(|(name, counts, _)| predicate(name, counts))
     };
-    let has_commas = any(&|_, census| census.has_only_commas() && census.has(&[Shape::Comma]));
-    let has_points = any(&|_, census| !census.is_text() && census.has(&[Shape::Point]));
+    let has_commas =
+        any_column(&|_, counts| counts.has_only_commas() && counts.has(&[Shape::Comma]));
+    let has_points = any_column(&|_, counts| !counts.is_text() && counts.has(&[Shape::Point]));
+
     // Targets and predictions must stay comparable, so either both are converted or neither is.
     // Between commas they are more often lists of classes than numbers.
-    let labels_stay = delimiter == b','
-        || any(&|name, census| {
+    let keeps_labels = delimiter == b','
+        || any_column(&|name, counts| {
             is_label(name)
-                && (census.has(&[Shape::Digits])
-                    || (census.has(&COMMAS) && !census.has_only_commas()))
+                && (counts.has(&[Shape::Digits])
+                    || (counts.has(&COMMAS) && !counts.has_only_commas()))
         });
     let commas_are_decimal = match delimiter {
         b';' => has_commas || !has_points,
         _ => has_commas && !has_points,
     };
-    for (name, census, column) in columns.into_iter().filter(|(_, census, _)| !census.is_text()) {
+
+    for (name, counts, column) in columns.into_iter().filter(|(_, counts, _)| !counts.is_text()) {
         let example = |shapes: &[Shape]| {
             let cell = column.iter().find(|cell| shapes.contains(&Shape::of(cell.text)));
             quote_cell(cell.map_or("", |cell| cell.text.trim()))
         };
-        let (file, shown) = (source.file, shorten(name));
-        if census.has_only_commas() && commas_are_decimal && !(labels_stay && is_label(name)) {
+        let file = source.file;
+        let short_name = shorten(name);
+
+        if counts.has_only_commas() && commas_are_decimal && !(keeps_labels && is_label(name)) {
             if delimiter == b',' || !has_commas {
                 let example = example(&COMMAS);
                 table.warnings.push(format!(
-                    "{file}: the comma in {example} (column `{shown}`) is read as a decimal point"
+                    "{file}: the comma in {example} (column `{short_name}`) is read as a \
+                     decimal point"
                 ));
             }
             *column = with_points(column);
-        } else if census.has(&COMMAS) || census.has(&[Shape::Digits]) {
+        } else if counts.has(&COMMAS) || counts.has(&[Shape::Digits]) {
             let example =
-                example(if census.has(&[Shape::Digits]) { &[Shape::Digits] } else { &COMMAS });
+                example(if counts.has(&[Shape::Digits]) { &[Shape::Digits] } else { &COMMAS });
             table.warnings.push(format!(
-                "{file}: {example} (column `{shown}`) is not read as a number, because its comma may \
-                 separate thousands or items; write numbers like 1234.5"
+                "{file}: {example} (column `{short_name}`) is not read as a number, because its \
+                 comma may separate thousands or items; write numbers like 1234.5"
             ));
         } else if delimiter != b','
             && has_commas
             && !has_points
-            && census.has(&[Shape::PointOrThousands])
+            && counts.has(&[Shape::PointOrThousands])
         {
             return Err(source.error(format!(
-                "the point in `{}` (column `{shown}`) may separate thousands, because other columns \
-                 have decimal commas; write numbers without thousands separators",
+                "the point in `{}` (column `{short_name}`) may separate thousands, because other \
+                 columns have decimal commas; write numbers without thousands separators",
                 example(&POINTS)
             )));
         }
@@ -167,15 +183,16 @@ pub(super) fn convert(
 }
 
 fn with_points(column: &RawColumn) -> RawColumn {
-    let (mut converted, mut text) = (RawColumn::default(), String::new());
+    let mut converted = RawColumn::default();
+    let mut text = String::new();
     for cell in column.iter() {
-        match cell.text.split_once(',').filter(|_| COMMAS.contains(&Shape::of(cell.text))) {
-            Some((whole, fraction)) => {
+        match cell.text.split_once(',') {
+            Some((integer_part, fraction)) if COMMAS.contains(&Shape::of(cell.text)) => {
                 text.clear();
-                text.extend([whole, ".", fraction]);
+                text.extend([integer_part, ".", fraction]);
                 converted.push(Cell::new(cell.kind, &text));
             }
-            None => converted.push(cell),
+            _ => converted.push(cell),
         }
     }
     converted

@@ -16,31 +16,39 @@ pub(super) fn detect<'a>(
     text: &'a str,
     is_tsv: bool,
 ) -> Result<Records<'a>, ResultsError> {
-    let cursor =
-        |at, delimiter| Records { text, at, dialect: Dialect { delimiter, quoting: true } };
+    let cursor = |position, delimiter| Records {
+        text,
+        position,
+        dialect: Dialect { delimiter, quoting: true },
+    };
     let body = text.trim_start_matches(['\u{feff}', '\r', '\n']);
     let first_line = body.split(['\r', '\n']).next().unwrap_or_default();
+
     // Excel's way to name the delimiter.
     if let [b's', b'e', b'p', b'=', delimiter @ (b',' | b';' | b'\t' | b'|')] =
         first_line.trim_matches('"').as_bytes()
     {
         return Ok(cursor(text.len() - body.len() + first_line.len(), *delimiter));
     }
+
     let mut fits: Vec<_> = [b'\t', b';', b',']
         .into_iter()
-        .filter_map(|delimiter| Some((fit(cursor(0, delimiter))?, delimiter)))
+        .filter_map(|delimiter| Some((delimiter_fit(cursor(0, delimiter))?, delimiter)))
         .collect();
     if is_tsv && fits.first().is_some_and(|(_, delimiter)| *delimiter == b'\t') {
         return Ok(cursor(0, b'\t'));
     }
+
     fits.sort_unstable();
     let delimiter = match fits[..] {
-        [.., (second, other), (best, delimiter)] if second == best && best.0 => {
+        [.., (second_fit, second_delimiter), (best_fit, delimiter)]
+            if second_fit == best_fit && best_fit.0 =>
+        {
             return Err(source.error(format!(
                 "both {:?} and {:?} could separate the columns; quote the names in the header, or \
                  add a first line such as `sep=;`",
                 char::from(delimiter),
-                char::from(other)
+                char::from(second_delimiter)
             )));
         }
         [.., (_, delimiter)] => delimiter,
@@ -54,33 +62,34 @@ pub(super) fn detect<'a>(
 
 /// Returns whether the first rows are as wide as the header, and its width. Returns `None` if the
 /// delimiter does not split the header.
-fn fit(mut records: Records<'_>) -> Option<(bool, usize)> {
+fn delimiter_fit(mut records: Records<'_>) -> Option<(bool, usize)> {
     let mut record = Record::default();
-    if !records.read_filled(&mut record).ok()? || record.len() < 2 {
+    if !records.read_non_blank(&mut record).ok()? || record.len() < 2 {
         return None;
     }
+
     let width = record.len();
-    let is_even = (0..SAMPLE_ROWS).all(|_| {
-        !records.read_filled(&mut record).unwrap_or(false)
+    let rows_match_header = (0..SAMPLE_ROWS).all(|_| {
+        !records.read_non_blank(&mut record).unwrap_or(false)
             || record.len() == width
             || (record.len() == width + 1 && records.dialect.delimiter != b',')
     });
-    Some((is_even, width))
+    Some((rows_match_header, width))
 }
 
 /// The names in a file's first record.
 #[derive(Debug)]
 pub(super) struct Header {
     pub(super) names: Vec<String>,
-    known: BTreeSet<String>,
-    id: Option<usize>,
+    name_set: BTreeSet<String>,
+    id_index: Option<usize>,
 }
 
 impl Header {
     pub(super) fn new(source: &Source<'_>, record: &Record) -> Self {
         let names: Vec<String> = record.cells().map(|name| name.trim().to_owned()).collect();
-        let known = names.iter().filter(|name| !name.is_empty()).cloned().collect();
-        Self { id: names.iter().position(|name| source.is_id(name)), known, names }
+        let name_set = names.iter().filter(|name| !name.is_empty()).cloned().collect();
+        Self { id_index: names.iter().position(|name| source.is_id(name)), name_set, names }
     }
 
     pub(super) fn is_repeated_by(&self, record: &Record) -> bool {
@@ -97,12 +106,17 @@ impl Header {
         if cells.clone().any(is_value) {
             return false;
         }
-        let is_id = |at| {
-            cells.clone().nth(at).is_some_and(|cell| cell.eq_ignore_ascii_case(&self.names[at]))
+
+        let is_id = |index| {
+            cells
+                .clone()
+                .nth(index)
+                .is_some_and(|cell| cell.eq_ignore_ascii_case(&self.names[index]))
         };
-        let shared: BTreeSet<&str> =
-            cells.clone().filter(|cell| self.known.contains(*cell)).collect();
-        self.id.is_some_and(is_id) || (shared.len() >= 2 && shared.len() * 2 > record.len())
+        let repeated_names: BTreeSet<&str> =
+            cells.clone().filter(|cell| self.name_set.contains(*cell)).collect();
+        self.id_index.is_some_and(is_id)
+            || (repeated_names.len() >= 2 && repeated_names.len() * 2 > record.len())
     }
 
     /// Returns each column's name, or `None` for an unnamed column that is not the index.
@@ -111,12 +125,16 @@ impl Header {
         if has_row_names {
             names.insert(0, String::new());
         }
+
         // pandas calls an index `Unnamed: 0` once it has read it back; a newer one only counts rows.
         let index = names.iter().position(|name| name == "Unnamed: 0");
         let index = index.or_else(|| names.first().is_some_and(String::is_empty).then_some(0));
-        let column = |(at, name): (usize, String)| match Some(at) == index {
-            true => Some(INDEX_COLUMN.to_owned()),
-            false => (!name.is_empty() && !name.starts_with("Unnamed: ")).then_some(name),
+        let column = |(position, name): (usize, String)| {
+            if Some(position) == index {
+                Some(INDEX_COLUMN.to_owned())
+            } else {
+                (!name.is_empty() && !name.starts_with("Unnamed: ")).then_some(name)
+            }
         };
         names.into_iter().enumerate().map(column).collect()
     }

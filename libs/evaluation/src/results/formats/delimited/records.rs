@@ -53,7 +53,7 @@ pub(super) struct BadQuote {
 #[derive(Debug, Clone)]
 pub(super) struct Records<'a> {
     pub(super) text: &'a str,
-    pub(super) at: usize,
+    pub(super) position: usize,
     pub(super) dialect: Dialect,
 }
 
@@ -63,36 +63,41 @@ impl Records<'_> {
 
     /// Reads the next record, which may be blank. Returns false at the end of the text.
     pub(super) fn read(&mut self, record: &mut Record) -> Result<bool, BadQuote> {
-        let rest = self.text[self.at..].trim_start_matches(['\r', '\n', '\u{feff}']);
-        self.at = self.text.len() - rest.len();
+        let rest = self.text[self.position..].trim_start_matches(['\r', '\n', '\u{feff}']);
+        self.position = self.text.len() - rest.len();
         if rest.is_empty() {
             return Ok(false);
         }
+
         record.text.clear();
         record.ends.clear();
-        record.span.start = self.at;
+        record.span.start = self.position;
         record.starts_with_quote = rest.starts_with('"');
-        (record.spans_lines, record.has_escapes) = (false, false);
+        record.spans_lines = false;
+        record.has_escapes = false;
+
         let bytes = self.text.as_bytes();
         loop {
-            if self.dialect.quoting && bytes.get(self.at) == Some(&b'"') {
+            if self.dialect.quoting && bytes.get(self.position) == Some(&b'"') {
                 self.read_quoted(record)?;
             }
             let end = self.end_of_cell();
-            record.text.push_str(&self.text[self.at..end]);
+            record.text.push_str(&self.text[self.position..end]);
             if record.ends.len() < Self::CELLS_MAX {
                 record.ends.push(record.text.len());
             }
+
             if bytes.get(end) != Some(&self.dialect.delimiter) {
-                (self.at, record.span.end) = (end, end);
+                self.position = end;
+                record.span.end = end;
                 return Ok(true);
             }
-            self.at = end + 1;
+            self.position = end + 1;
         }
     }
 
     /// Reads the next record that is not blank.
-    pub(super) fn read_filled(&mut self, record: &mut Record) -> Result<bool, BadQuote> {
+    pub(super) fn read_non_blank(&mut self, record: &mut Record) -> Result<bool, BadQuote> {
         while self.read(record)? {
             if !record.is_blank() {
                 return Ok(true);
@@ -102,28 +107,31 @@ impl Records<'_> {
     }
 
     fn end_of_cell(&self) -> usize {
-        let rest = &self.text.as_bytes()[self.at..];
-        let ends = |byte: &u8| *byte == self.dialect.delimiter || matches!(byte, b'\n' | b'\r');
-        self.at + rest.iter().position(ends).unwrap_or(rest.len())
+        let rest = &self.text.as_bytes()[self.position..];
+        let ends_cell =
+            |byte: &u8| *byte == self.dialect.delimiter || matches!(byte, b'\n' | b'\r');
+        self.position + rest.iter().position(ends_cell).unwrap_or(rest.len())
     }
 
     fn read_quoted(&mut self, record: &mut Record) -> Result<(), BadQuote> {
-        let (offset, start) = (self.at, record.text.len());
-        let mut doubled = false;
+        let offset = self.position;
+        let start = record.text.len();
+        let mut has_doubled_quote = false;
         loop {
-            let rest = &self.text[self.at + 1..];
+            let rest = &self.text[self.position + 1..];
             let length = rest.find('"').ok_or(BadQuote { offset, problem: "is never closed" })?;
             record.text.push_str(&rest[..length]);
-            self.at += length + 2;
-            if !self.text[self.at..].starts_with('"') {
+            self.position += length + 2;
+            if !self.text[self.position..].starts_with('"') {
                 break;
             }
             record.text.push('"');
-            doubled = true;
+            has_doubled_quote = true;
         }
+
         let cell = &record.text.as_bytes()[start..];
         let spans_lines = cell.contains(&b'\n') || cell.contains(&b'\r');
-        let is_followed_by_text = !self.text[self.at..self.end_of_cell()].trim().is_empty();
+        let is_followed_by_text = !self.text[self.position..self.end_of_cell()].trim().is_empty();
         if is_followed_by_text && spans_lines {
             return Err(BadQuote {
                 offset,
@@ -134,9 +142,10 @@ impl Records<'_> {
         if is_followed_by_text && self.dialect.delimiter == b'\t' {
             return Err(BadQuote { offset, problem: "is closed in the middle of its cell" });
         }
+
         record.spans_lines |= spans_lines;
         record.has_escapes |= !is_followed_by_text
-            && (doubled || (!spans_lines && cell.contains(&self.dialect.delimiter)));
+            && (has_doubled_quote || (!spans_lines && cell.contains(&self.dialect.delimiter)));
         Ok(())
     }
 }

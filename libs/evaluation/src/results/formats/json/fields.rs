@@ -20,6 +20,7 @@ pub(in crate::results::formats) fn add_fields_of_objects(
 ) {
     let parents = table.columns.iter().filter(|(_, column)| column.iter().any(is_object));
     let parents: Vec<String> = parents.map(|(name, _)| name.clone()).collect();
+
     for parent in parents {
         let text_bytes = source.budget.text_bytes;
         let fields = fields(source, &parent, &table.columns[&parent]).and_then(|fields| {
@@ -29,6 +30,7 @@ pub(in crate::results::formats) fn add_fields_of_objects(
                 None => Ok(fields),
             }
         });
+
         match fields {
             Ok(mut fields) => table.columns.append(&mut fields.columns),
             Err(error) => {
@@ -51,7 +53,8 @@ fn fields(
     parent: &str,
     column: &RawColumn,
 ) -> Result<RawTable, ResultsError> {
-    let (mut rows, mut path) = (Rows::default(), parent.to_owned());
+    let mut rows = Rows::default();
+    let mut path = parent.to_owned();
     for cell in column.iter() {
         if is_object(cell)
             && let Ok(object) = Json::parse(cell.text, 0)
@@ -70,14 +73,15 @@ fn set_fields(
     object: Json<'_>,
     level: usize,
 ) -> Result<(), ResultsError> {
-    let parent = path.len();
+    let parent_len = path.len();
     for (key, value) in object.entries() {
         path.extend([".", &key]);
-        match value.is_object() && level < LEVELS_MAX {
-            true => set_fields(source, rows, path, value, level + 1)?,
-            false => rows.set(source, path, value)?,
+        if value.is_object() && level < LEVELS_MAX {
+            set_fields(source, rows, path, value, level + 1)?;
+        } else {
+            rows.set(source, path, value)?;
         }
-        path.truncate(parent);
+        path.truncate(parent_len);
         if rows.width() > FIELDS_MAX {
             return Err(source.error(format!("more than {FIELDS_MAX} different fields")));
         }

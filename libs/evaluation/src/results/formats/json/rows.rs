@@ -15,7 +15,7 @@ pub(super) struct Rows {
     columns: Vec<(String, RawColumn)>,
     by_name: BTreeMap<String, usize>,
     /// The column after the last one set. Most rows have their keys in the same order.
-    next: usize,
+    next_column: usize,
     buffer: String,
 }
 
@@ -31,16 +31,19 @@ impl Rows {
         name: &str,
         value: Json<'_>,
     ) -> Result<(), ResultsError> {
-        let index = match self.columns.get(self.next) {
-            Some((expected, _)) if expected == name => self.next,
+        let index = match self.columns.get(self.next_column) {
+            Some((expected, _)) if expected == name => self.next_column,
             _ => self.find_or_add(source, name)?,
         };
-        self.next = index + 1;
-        let (column, cell) = (&mut self.columns[index].1, value.cell(&mut self.buffer));
+        self.next_column = index + 1;
+
+        let column = &mut self.columns[index].1;
+        let cell = value.cell(&mut self.buffer);
         if column.len() <= self.rows {
             column.resize(self.rows, CellKind::Null);
             return source.push(column, cell);
         }
+
         if column.get(self.rows) == cell {
             return Ok(());
         }
@@ -55,6 +58,7 @@ impl Rows {
         if let Some(index) = self.by_name.get(name) {
             return Ok(*index);
         }
+
         check_name(source.file, name)?;
         source.check_size(self.rows, self.columns.len() + 1)?;
         self.by_name.insert(name.to_owned(), self.columns.len());
@@ -64,7 +68,7 @@ impl Rows {
 
     pub(super) fn end_row(&mut self, source: &Source<'_>) -> Result<(), ResultsError> {
         self.rows += 1;
-        self.next = 0;
+        self.next_column = 0;
         source.check_size(self.rows, self.columns.len())
     }
 

@@ -7,87 +7,95 @@ const DEPTH_MAX: usize = 128;
 
 /// The place where a text stops being JSON.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Invalid {
+pub(super) struct SyntaxError {
     pub(super) offset: usize,
     pub(super) problem: &'static str,
 }
 
-fn invalid<T>(bytes: &[u8], offset: usize, problem: &'static str) -> Result<T, Invalid> {
+fn invalid<T>(bytes: &[u8], offset: usize, problem: &'static str) -> Result<T, SyntaxError> {
     let problem = if offset < bytes.len() { problem } else { "the file ends inside a value" };
-    Err(Invalid { offset, problem })
+    Err(SyntaxError { offset, problem })
 }
 
-pub(super) fn skip_space(bytes: &[u8], mut at: usize) -> usize {
-    while matches!(bytes.get(at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
-        at += 1;
+pub(super) fn skip_space(bytes: &[u8], mut position: usize) -> usize {
+    while matches!(bytes.get(position), Some(b' ' | b'\t' | b'\n' | b'\r')) {
+        position += 1;
     }
-    at
+    position
 }
 
-/// Validates the value that starts at `at`, and returns its end.
-pub(super) fn end_of_value(bytes: &[u8], at: usize, depth: usize) -> Result<usize, Invalid> {
-    match bytes.get(at) {
-        Some(b'"') => end_of_string(bytes, at),
+/// Validates the value that starts at `position`, and returns its end.
+pub(super) fn end_of_value(
+    bytes: &[u8],
+    position: usize,
+    depth: usize,
+) -> Result<usize, SyntaxError> {
+    match bytes.get(position) {
+        Some(b'"') => end_of_string(bytes, position),
         Some(b'[' | b'{') if depth == DEPTH_MAX => {
-            invalid(bytes, at, "more than 128 levels of nesting")
+            invalid(bytes, position, "more than 128 levels of nesting")
         }
-        Some(b'[') => end_of_container(bytes, at, b']', depth),
-        Some(b'{') => end_of_container(bytes, at, b'}', depth),
+        Some(b'[') => end_of_container(bytes, position, b']', depth),
+        Some(b'{') => end_of_container(bytes, position, b'}', depth),
         _ => {
-            let is_part =
+            let is_word_byte =
                 |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.');
-            let end = at + bytes[at..].iter().take_while(is_part).count();
-            let word = &bytes[at..end];
-            match is_number(word)
+            let end = position + bytes[position..].iter().take_while(is_word_byte).count();
+            let word = &bytes[position..end];
+            let is_value = is_number(word)
                 || matches!(word, b"true" | b"false" | b"null")
-                || is_not_finite(word)
-            {
-                true => Ok(end),
-                false => invalid(bytes, at, "expected a value"),
-            }
+                || is_not_finite(word);
+            if is_value { Ok(end) } else { invalid(bytes, position, "expected a value") }
         }
     }
 }
 
-fn end_of_container(bytes: &[u8], start: usize, close: u8, depth: usize) -> Result<usize, Invalid> {
-    let mut at = skip_space(bytes, start + 1);
-    if bytes.get(at) == Some(&close) {
-        return Ok(at + 1);
+fn end_of_container(
+    bytes: &[u8],
+    start: usize,
+    closing_bracket: u8,
+    depth: usize,
+) -> Result<usize, SyntaxError> {
+    let mut position = skip_space(bytes, start + 1);
+    if bytes.get(position) == Some(&closing_bracket) {
+        return Ok(position + 1);
     }
+
     loop {
-        if close == b'}' {
-            if bytes.get(at) != Some(&b'"') {
-                return invalid(bytes, at, "expected a key in double quotes");
+        if closing_bracket == b'}' {
+            if bytes.get(position) != Some(&b'"') {
+                return invalid(bytes, position, "expected a key in double quotes");
             }
-            at = skip_space(bytes, end_of_string(bytes, at)?);
-            if bytes.get(at) != Some(&b':') {
-                return invalid(bytes, at, "expected `:`");
+            position = skip_space(bytes, end_of_string(bytes, position)?);
+            if bytes.get(position) != Some(&b':') {
+                return invalid(bytes, position, "expected `:`");
             }
-            at = skip_space(bytes, at + 1);
+            position = skip_space(bytes, position + 1);
         }
-        at = skip_space(bytes, end_of_value(bytes, at, depth + 1)?);
-        match bytes.get(at) {
-            Some(b',') => at = skip_space(bytes, at + 1),
-            Some(byte) if *byte == close => return Ok(at + 1),
-            _ => return invalid(bytes, at, "expected `,` or a closing bracket"),
+
+        position = skip_space(bytes, end_of_value(bytes, position, depth + 1)?);
+        match bytes.get(position) {
+            Some(b',') => position = skip_space(bytes, position + 1),
+            Some(byte) if *byte == closing_bracket => return Ok(position + 1),
+            _ => return invalid(bytes, position, "expected `,` or a closing bracket"),
         }
     }
 }
 
-fn end_of_string(bytes: &[u8], start: usize) -> Result<usize, Invalid> {
-    let mut at = start + 1;
+fn end_of_string(bytes: &[u8], start: usize) -> Result<usize, SyntaxError> {
+    let mut position = start + 1;
     loop {
-        at += match &bytes[at..] {
-            [b'"', ..] => return Ok(at + 1),
+        position += match &bytes[position..] {
+            [b'"', ..] => return Ok(position + 1),
             [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
             [b'\\', b'u', a, b, c, d, ..]
                 if [a, b, c, d].iter().all(|digit| digit.is_ascii_hexdigit()) =>
             {
                 6
             }
-            [b'\\', ..] => return invalid(bytes, at, "invalid escape in a string"),
+            [b'\\', ..] => return invalid(bytes, position, "invalid escape in a string"),
             [b' '..=0xff, ..] => 1,
-            _ => return invalid(bytes, at, "a line break or control character in a string"),
+            _ => return invalid(bytes, position, "a line break or control character in a string"),
         };
     }
 }
@@ -97,6 +105,7 @@ fn is_number(word: &[u8]) -> bool {
         let digits = bytes.iter().take_while(|byte| byte.is_ascii_digit()).count();
         (digits > 0).then(|| &bytes[digits..])
     }
+
     let word = word.strip_prefix(b"-").unwrap_or(word);
     let rest = word.strip_prefix(b"0").or_else(|| after_digits(word));
     let rest = rest.and_then(|rest| rest.strip_prefix(b".").map_or(Some(rest), after_digits));
@@ -110,5 +119,5 @@ fn is_number(word: &[u8]) -> bool {
 
 fn is_not_finite(word: &[u8]) -> bool {
     let word = word.strip_prefix(b"-").or_else(|| word.strip_prefix(b"+")).unwrap_or(word);
-    ["nan", "inf", "infinity"].iter().any(|known| known.as_bytes().eq_ignore_ascii_case(word))
+    ["nan", "inf", "infinity"].iter().any(|spelling| spelling.as_bytes().eq_ignore_ascii_case(word))
 }

@@ -25,11 +25,12 @@ pub(super) fn read(
     if entries.iter().filter(|(name, value)| name == "data" && value.is_list()).count() > 1 {
         return Err(source.error("the key `data` appears twice; write each key once"));
     }
+
     let mut table = match (list("columns"), get("schema"), list("data"), &entries[..]) {
         (.., []) => return Ok(None),
-        (Some(names), _, Some(data), _) => split(source, names, list("index"), data)?,
+        (Some(names), _, Some(data), _) => read_split(source, names, list("index"), data)?,
         (_, Some(schema), Some(data), _) if schema.is_object() => {
-            let mut table = records(source, text, data)?;
+            let mut table = read_records(source, text, data)?;
             let mut keys = schema.entries().filter(|(key, _)| key == "primaryKey");
             if keys.any(|(_, names)| names.items().map(Json::string).eq(["index"]))
                 && let Some(index) = table.columns.remove("index")
@@ -38,33 +39,42 @@ pub(super) fn read(
             }
             table
         }
-        (.., [(_, only)]) if only.is_list() && only.items().all(Json::is_object) => {
-            records(source, text, *only)?
+        (.., [(_, sole_value)])
+            if sole_value.is_list() && sole_value.items().all(Json::is_object) =>
+        {
+            read_records(source, text, *sole_value)?
         }
-        _ if entries.iter().all(|(_, value)| value.is_list()) => lists(source, &entries)?,
+        _ if entries.iter().all(|(_, value)| value.is_list()) => read_lists(source, &entries)?,
         _ if entries.iter().all(|(_, value)| value.is_object()) => {
-            return objects(source, text, object, &entries);
+            return read_objects(source, text, object, &entries);
         }
         _ => return Ok(None),
     };
+
     let is_metric = |(_, value): &&Entry<'_>| value.text().parse::<f64>().is_ok();
-    let unread = format_first_five_ids(entries.iter().filter(is_metric).map(|(name, _)| name));
-    if !unread.is_empty() {
-        table
-            .warnings
-            .push(format!("{}: left out the numbers beside the table: {unread}", source.file));
+    let skipped_names =
+        format_first_five_ids(entries.iter().filter(is_metric).map(|(name, _)| name));
+    if !skipped_names.is_empty() {
+        table.warnings.push(format!(
+            "{}: left out the numbers beside the table: {skipped_names}",
+            source.file
+        ));
     }
     Ok(Some(table))
 }
 
-fn records(source: &mut Source<'_>, text: &str, list: Json<'_>) -> Result<RawTable, ResultsError> {
+fn read_records(
+    source: &mut Source<'_>,
+    text: &str,
+    list: Json<'_>,
+) -> Result<RawTable, ResultsError> {
     let mut rows = Rows::default();
     list.items().try_for_each(|row| rows.push_object(source, text, row))?;
     rows.into_table(source)
 }
 
 /// Reads `{"columns": […], "index": […], "data": [[…], …]}`.
-fn split(
+fn read_split(
     source: &mut Source<'_>,
     names: Json<'_>,
     index: Option<Json<'_>>,
@@ -73,7 +83,9 @@ fn split(
     source.check_size(0, names.items().count())?;
     let mut columns: Vec<_> =
         names.items().map(|name| (name.string().into_owned(), RawColumn::default())).collect();
-    let (mut rows, mut buffer) = (0, String::new());
+
+    let mut rows = 0;
+    let mut buffer = String::new();
     for row in data.items() {
         rows += 1;
         source.check_size(rows, columns.len())?;
@@ -86,20 +98,22 @@ fn split(
             source.push(column, value.cell(&mut buffer))?;
         }
     }
+
     if let Some(index) = index {
         if index.items().count() != rows {
             return Err(source.error(format!("`index` and `data` differ in length; {REMEDY}")));
         }
-        columns.push((INDEX_COLUMN.to_owned(), column(source, index.items())?));
+        columns.push((INDEX_COLUMN.to_owned(), read_column(source, index.items())?));
     }
     source.table(rows, columns)
 }
 
-fn column<'a>(
+fn read_column<'a>(
     source: &mut Source<'_>,
     values: impl Iterator<Item = Json<'a>>,
 ) -> Result<RawColumn, ResultsError> {
-    let (mut column, mut buffer) = (RawColumn::default(), String::new());
+    let mut column = RawColumn::default();
+    let mut buffer = String::new();
     for value in values {
         source.push(&mut column, value.cell(&mut buffer))?;
     }
@@ -107,50 +121,58 @@ fn column<'a>(
 }
 
 /// Reads `{"id": […], "correct": […]}`.
-fn lists(source: &mut Source<'_>, entries: &[Entry<'_>]) -> Result<RawTable, ResultsError> {
-    let (first, rows) = (&entries[0].0, entries[0].1.items().count());
+fn read_lists(source: &mut Source<'_>, entries: &[Entry<'_>]) -> Result<RawTable, ResultsError> {
+    let first_name = &entries[0].0;
+    let rows = entries[0].1.items().count();
     source.check_size(rows, entries.len())?;
+
     let mut columns = Vec::new();
     for (name, list) in entries {
         let length = list.items().count();
         if length != rows {
             return Err(source.error(format!(
                 "`{}` has {rows} values, but `{}` has {length}; every list needs one value for each row",
-                shorten(first),
+                shorten(first_name),
                 shorten(name)
             )));
         }
-        columns.push((name.to_string(), column(source, list.items())?));
+        columns.push((name.to_string(), read_column(source, list.items())?));
     }
     source.table(rows, columns)
 }
 
 /// Reads an object of objects, whose outer keys are either columns or rows. Nested metrics have the
 /// same shape, so only the name of a well-known column makes it a table.
-fn objects(
+fn read_objects(
     source: &mut Source<'_>,
     text: &str,
     object: Json<'_>,
     entries: &[Entry<'_>],
 ) -> Result<Option<RawTable>, ResultsError> {
     const ROLES: [&str; 3] = ["y_true", "y_pred", "y_score"];
-    let is_cell = |name: &str, value: Json<'_>| match name.eq_ignore_ascii_case("correct") {
-        true => matches!(value.text(), "0" | "1" | "0.0" | "1.0" | "true" | "false" | "null"),
-        false => source.is_id(name) || source.is_named(name, &ROLES, &ROLES),
+
+    let is_cell = |name: &str, value: Json<'_>| {
+        if name.eq_ignore_ascii_case("correct") {
+            matches!(value.text(), "0" | "1" | "0.0" | "1.0" | "true" | "false" | "null")
+        } else {
+            source.is_id(name) || source.is_named(name, &ROLES, &ROLES)
+        }
     };
-    let by_column = entries.iter().any(|(name, cells)| {
+    let keys_are_columns = entries.iter().any(|(name, cells)| {
         cells.entries().all(|(_, value)| is_cell(name, value)) && cells.items().next().is_some()
     });
-    let by_row =
+    let keys_are_rows =
         entries.iter().all(|(_, row)| row.entries().any(|(name, value)| is_cell(&name, value)));
-    match (by_column, by_row) {
+
+    match (keys_are_columns, keys_are_rows) {
         (false, false) => Ok(None),
         (true, true) => {
             Err(source.error(format!("the outer keys could be columns or rows; {REMEDY}")))
         }
-        (true, false) => columns_by_index(source, entries).map(Some),
+        (true, false) => read_columns_by_index(source, entries).map(Some),
         (false, true) => {
-            let (mut rows, mut items) = (Rows::default(), object.items());
+            let mut rows = Rows::default();
+            let mut items = object.items();
             while let Some((key, row)) = items.next().zip(items.next()) {
                 rows.set(source, INDEX_COLUMN, key)?;
                 rows.push_object(source, text, row)?;
@@ -161,24 +183,26 @@ fn objects(
 }
 
 /// Reads `{"y_true": {"0": …, "1": …}, …}`.
-fn columns_by_index(
+fn read_columns_by_index(
     source: &mut Source<'_>,
     entries: &[Entry<'_>],
 ) -> Result<RawTable, ResultsError> {
-    let (first, cells) = &entries[0];
+    let (first_name, cells) = &entries[0];
     let rows = cells.items().count() / 2;
     source.check_size(rows, entries.len())?;
-    let index = column(source, cells.items().step_by(2))?;
+
+    let index = read_column(source, cells.items().step_by(2))?;
     let mut columns = Vec::new();
     for (name, cells) in entries {
         if !cells.entries().map(|(key, _)| key).eq(index.iter().map(|cell| cell.text)) {
-            let (first, name) = (shorten(first), shorten(name));
+            let (first_name, name) = (shorten(first_name), shorten(name));
             return Err(source.error(format!(
-                "`{first}` and `{name}` do not list the same rows in the same order; {REMEDY}"
+                "`{first_name}` and `{name}` do not list the same rows in the same order; {REMEDY}"
             )));
         }
-        columns.push((name.to_string(), column(source, cells.items().skip(1).step_by(2))?));
+        columns.push((name.to_string(), read_column(source, cells.items().skip(1).step_by(2))?));
     }
+
     columns.push((INDEX_COLUMN.to_owned(), index));
     source.table(rows, columns)
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 
-use super::scan::{Invalid, end_of_value, skip_space};
+use super::scan::{SyntaxError, end_of_value, skip_space};
 use crate::results::cell::{Cell, CellKind};
 
 /// The text of one valid value, without surrounding space.
@@ -11,9 +11,9 @@ use crate::results::cell::{Cell, CellKind};
 pub(super) struct Json<'a>(&'a str);
 
 impl<'a> Json<'a> {
-    /// Validates and returns the value that starts at `at`.
-    pub(super) fn parse(text: &'a str, at: usize) -> Result<Self, Invalid> {
-        Ok(Self(&text[at..end_of_value(text.as_bytes(), at, 0)?]))
+    /// Validates and returns the value that starts at `position`.
+    pub(super) fn parse(text: &'a str, position: usize) -> Result<Self, SyntaxError> {
+        Ok(Self(&text[position..end_of_value(text.as_bytes(), position, 0)?]))
     }
 
     pub(super) fn text(self) -> &'a str {
@@ -35,12 +35,12 @@ impl<'a> Json<'a> {
 
     /// Returns a list's items, or an object's keys and values in turn.
     pub(super) fn items(self) -> impl Iterator<Item = Self> + Clone {
-        let mut at = if self.is_list() || self.is_object() { 1 } else { self.0.len() };
+        let mut position = if self.is_list() || self.is_object() { 1 } else { self.0.len() };
         std::iter::from_fn(move || {
             let bytes = self.0.as_bytes();
-            let start = skip_space(bytes, at);
+            let start = skip_space(bytes, position);
             let item = Self::parse(self.0, start).ok()?;
-            at = skip_space(bytes, start + item.0.len()) + 1;
+            position = skip_space(bytes, start + item.0.len()) + 1;
             Some(item)
         })
     }

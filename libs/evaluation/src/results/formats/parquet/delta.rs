@@ -34,8 +34,10 @@ impl<R> CheckedPages<R> {
                 levels.iter().filter(|(max, _)| *max > 0).try_fold(
                     &buf[..],
                     |rest, (_, encoding)| {
-                        let (length, rest) =
-                            rest.split_first_chunk().filter(|_| *encoding == Encoding::RLE)?;
+                        if *encoding != Encoding::RLE {
+                            return None;
+                        }
+                        let (length, rest) = rest.split_first_chunk()?;
                         rest.get(u32::from_le_bytes(*length) as usize..)
                     },
                 )
@@ -48,20 +50,21 @@ impl<R> CheckedPages<R> {
     }
 }
 
-/// Passes a `DELTA_BINARY_PACKED` stream of at most `count_max` integers.
+/// Skips a `DELTA_BINARY_PACKED` stream of at most `count_max` integers.
 fn skip_lengths(cursor: &mut Thrift<'_>, count_max: u64) -> Option<()> {
-    let (block, miniblocks) = (cursor.unsigned()?, cursor.unsigned()?);
+    let (block_size, miniblocks) = (cursor.unsigned()?, cursor.unsigned()?);
     let count = cursor.unsigned().filter(|count| *count <= count_max)?;
-    let per_miniblock = block.checked_div(miniblocks).filter(|values| *values > 0)?;
+    let per_miniblock = block_size.checked_div(miniblocks).filter(|values| *values > 0)?;
     let _first_value = cursor.unsigned()?;
-    let mut left = count.saturating_sub(1);
-    while left > 0 {
+
+    let mut remaining = count.saturating_sub(1);
+    while remaining > 0 {
         let _smallest_delta = cursor.unsigned()?;
         let widths = cursor.rest.split_off(..usize::try_from(miniblocks).ok()?)?;
-        for width in widths.iter().take(left.div_ceil(per_miniblock) as usize) {
+        for width in widths.iter().take(remaining.div_ceil(per_miniblock) as usize) {
             let bytes = per_miniblock.checked_mul(u64::from(*width))? / 8;
             cursor.rest = cursor.rest.get(usize::try_from(bytes).ok()?..).unwrap_or_default();
-            left = left.saturating_sub(per_miniblock);
+            remaining = remaining.saturating_sub(per_miniblock);
         }
     }
     Some(())

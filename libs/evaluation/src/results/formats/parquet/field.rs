@@ -36,7 +36,7 @@ enum Shape {
 
 /// What a node inherits from its ancestors.
 #[derive(Debug, Clone, Copy, Default)]
-struct Place {
+struct SchemaPosition {
     depth: usize,
     first_leaf: usize,
     definition: i16,
@@ -47,46 +47,50 @@ struct Place {
 impl Field {
     /// Describes a top-level field. Returns `None` if it is nested too deeply.
     pub(super) fn new(node: &Type) -> Option<Self> {
-        Self::at(node, Place::default())
+        Self::at_position(node, SchemaPosition::default())
     }
 
-    fn at(node: &Type, mut place: Place) -> Option<Self> {
+    fn at_position(node: &Type, mut position: SchemaPosition) -> Option<Self> {
         let info = node.get_basic_info();
         let repetition =
             if info.has_repetition() { info.repetition() } else { Repetition::REQUIRED };
         let is_repeated = repetition == Repetition::REPEATED;
-        place.definition += i16::from(repetition != Repetition::REQUIRED);
-        place.repetition += i16::from(is_repeated);
-        place.depth = Some(place.depth + 1).filter(|depth| *depth <= DEPTH_MAX)?;
-        let first_leaf = place.first_leaf;
+        position.definition += i16::from(repetition != Repetition::REQUIRED);
+        position.repetition += i16::from(is_repeated);
+        position.depth = Some(position.depth + 1).filter(|depth| *depth <= DEPTH_MAX)?;
+
+        let first_leaf = position.first_leaf;
         let shape = if node.is_primitive() {
-            place.first_leaf += 1;
+            position.first_leaf += 1;
             Shape::Primitive
         } else {
             let is_list = matches!(info.converted_type(), ConvertedType::LIST | ConvertedType::MAP);
             // Old writers give these names to a repeated group that is itself the item.
             let is_item = node.name() == "array" || node.name().ends_with("_tuple");
-            let wraps = is_list || (place.is_in_list && is_repeated && !is_item);
-            place.is_in_list = is_list;
+            let is_wrapper = is_list || (position.is_in_list && is_repeated && !is_item);
+            position.is_in_list = is_list;
+
             let mut fields = Vec::new();
             for child in node.get_fields() {
-                let field = Self::at(child, place)?;
-                place.first_leaf = field.leaves.end;
+                let field = Self::at_position(child, position)?;
+                position.first_leaf = field.leaves.end;
                 fields.push(field);
             }
             fields.retain(|field| !field.leaves.is_empty());
             fields.sort_by(|a, b| a.name.cmp(&b.name));
-            match wraps && fields.len() == 1 {
-                true => Shape::Wrapper(Box::new(fields.remove(0))),
-                false => Shape::Struct(fields),
+
+            if is_wrapper && fields.len() == 1 {
+                Shape::Wrapper(Box::new(fields.remove(0)))
+            } else {
+                Shape::Struct(fields)
             }
         };
-        let (name, leaves) = (node.name().to_owned(), first_leaf..place.first_leaf);
+
         Some(Self {
-            name,
-            leaves,
-            definition: place.definition,
-            repetition: place.repetition,
+            name: node.name().to_owned(),
+            leaves: first_leaf..position.first_leaf,
+            definition: position.definition,
+            repetition: position.repetition,
             is_repeated,
             shape,
         })
@@ -104,6 +108,7 @@ impl Field {
         if !self.is_repeated && matches!(self.shape, Shape::Primitive) {
             return leaves[0].batch.take();
         }
+
         json.clear();
         self.write(leaves, json)?;
         Some(Cell::new(CellKind::Nested, json))
@@ -125,6 +130,7 @@ impl Field {
         if !self.is_repeated {
             return self.write_present(leaves, out);
         }
+
         out.push('[');
         self.write_present(leaves, out)?;
         while leaves[self.leaves.start].batch.repetition() == Some(self.repetition) {

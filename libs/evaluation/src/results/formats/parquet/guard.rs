@@ -32,17 +32,20 @@ pub(super) fn check_footer(source: &Source<'_>, bytes: &[u8]) -> Result<(), Resu
             source.error("the Parquet file is truncated; close its writer before the stage ends")
         );
     };
+
     let (mut groups, mut leaves) = (0, 0);
     let start = body.len().checked_sub(u32::from_le_bytes(*length) as usize);
     start
         .and_then(|start| {
             Thrift::new(&body[start..]).read_struct(&mut |path, value| match path {
+                // `FileMetaData.schema`: an element's `type`, and its `num_children`.
                 [2, 1] => leaves += 1,
                 [2, 5] if value > 0 => groups += 1,
                 _ => {}
             })
         })
         .ok_or_else(|| damaged(source, "invalid footer"))?;
+
     if groups > GROUPS_MAX {
         return Err(source.error(format!(
             "more than the limit of {GROUPS_MAX} lists and structs; write fewer columns"
@@ -57,15 +60,17 @@ pub(super) fn check_chunk(
     bytes: &[u8],
     chunk: &ColumnChunkMetaData,
 ) -> Result<(), ResultsError> {
-    if let Some(codec) = match chunk.compression() {
+    let unsupported_codec = match chunk.compression() {
         Compression::BROTLI(_) => Some("brotli"),
         Compression::LZO => Some("LZO"),
         _ => None,
-    } {
+    };
+    if let Some(codec) = unsupported_codec {
         return Err(source.error(format!(
             "Parquet's {codec} compression is not supported; use snappy, zstd, gzip or lz4"
         )));
     }
+
     let size = check_pages(bytes, chunk, false);
     source.count_decompressed(size.unwrap_or(0))?;
     // The crate's gzip decoder ignores the size that a page declares.
@@ -79,41 +84,53 @@ pub(super) fn check_chunk(
 
 /// Returns the decompressed size of the pages, if they agree with the chunk's metadata.
 fn check_pages(bytes: &[u8], chunk: &ColumnChunkMetaData, inflate: bool) -> Option<usize> {
-    let size = |value: i64| usize::try_from(value).ok();
-    let start = size(chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()))?;
-    let mut rest = bytes.get(start..)?.get(..size(chunk.compressed_size())?)?;
-    let (mut total, mut values_left) = (0_usize, size(chunk.num_values())?);
+    let to_usize = |value: i64| usize::try_from(value).ok();
+    let start = to_usize(chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()))?;
+    let mut rest = bytes.get(start..)?.get(..to_usize(chunk.compressed_size())?)?;
+    let mut total_size = 0_usize;
+    let mut values_left = to_usize(chunk.num_values())?;
+
     while !rest.is_empty() {
-        let (mut plain, mut stored, mut values, mut entries, mut levels) = (0, 0, 0, 0, 0_i64);
+        let (mut uncompressed_size, mut compressed_size) = (0, 0);
+        let (mut values, mut dictionary_entries) = (0, 0);
+        let mut level_bytes = 0_i64;
+        // The paths are field numbers of Parquet's `PageHeader`.
         let mut header = Thrift::new(rest);
         header.read_struct(&mut |path, value| match path {
-            [2] => plain = value,
-            [3] => stored = value,
+            [2] => uncompressed_size = value,
+            [3] => compressed_size = value,
             [5 | 8, 1] => values = value.max(values),
-            [7, 1] => entries = value,
-            [8, 5 | 6] => levels = levels.saturating_add(value),
+            [7, 1] => dictionary_entries = value,
+            [8, 5 | 6] => level_bytes = level_bytes.saturating_add(value),
             _ => {}
         })?;
-        let (page, after) = header.rest.split_at_checked(size(stored)?)?;
-        rest = after;
-        values_left = values_left.checked_sub(size(values)?)?;
-        total = total.checked_add(size(plain)?)?;
-        if plain > chunk.uncompressed_size() || size(entries)? > size(plain)?.min(ROWS_MAX) {
+
+        let (page, next_pages) = header.rest.split_at_checked(to_usize(compressed_size)?)?;
+        rest = next_pages;
+        values_left = values_left.checked_sub(to_usize(values)?)?;
+        total_size = total_size.checked_add(to_usize(uncompressed_size)?)?;
+        if uncompressed_size > chunk.uncompressed_size()
+            || to_usize(dictionary_entries)? > to_usize(uncompressed_size)?.min(ROWS_MAX)
+        {
             return None;
         }
+
         if inflate {
-            let mut decoder =
-                MultiGzDecoder::new(page.get(size(levels)?..)?).take(plain as u64 + 1);
-            if std::io::copy(&mut decoder, &mut std::io::sink()).is_ok_and(|n| n > plain as u64) {
+            let mut decoder = MultiGzDecoder::new(page.get(to_usize(level_bytes)?..)?)
+                .take(uncompressed_size as u64 + 1);
+            if std::io::copy(&mut decoder, &mut std::io::sink())
+                .is_ok_and(|inflated| inflated > uncompressed_size as u64)
+            {
                 return None;
             }
         }
     }
-    (values_left == 0).then_some(total)
+
+    (values_left == 0).then_some(total_size)
 }
 
 /// Receives an integer field, and the field numbers that lead to it.
-type Visit<'a> = dyn FnMut(&[i64], i64) + 'a;
+type FieldVisitor<'a> = dyn FnMut(&[i64], i64) + 'a;
 
 /// A cursor over Thrift's compact protocol, in which Parquet writes its metadata.
 pub(super) struct Thrift<'a> {
@@ -146,7 +163,7 @@ impl<'a> Thrift<'a> {
         self.unsigned().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
     }
 
-    fn read_struct(&mut self, visit: &mut Visit<'_>) -> Option<()> {
+    fn read_struct(&mut self, visit: &mut FieldVisitor<'_>) -> Option<()> {
         let mut field = 0_i64;
         while self.path.len() < THRIFT_DEPTH_MAX {
             let header = self.byte()?;
@@ -155,6 +172,7 @@ impl<'a> Thrift<'a> {
                 0 => self.signed()?,
                 delta => field.checked_add(i64::from(delta))?,
             };
+
             self.path.push(field);
             // A boolean field's value is part of its header.
             if !matches!(header & 0xf, 1 | 2) {
@@ -165,9 +183,9 @@ impl<'a> Thrift<'a> {
         None
     }
 
-    fn read_value(&mut self, kind: u8, visit: &mut Visit<'_>) -> Option<()> {
+    fn read_value(&mut self, kind: u8, visit: &mut FieldVisitor<'_>) -> Option<()> {
         const LIST: u8 = 9;
-        let skipped = match kind {
+        let bytes_to_skip = match kind {
             // Booleans in a list, and bytes.
             1..=3 => 1,
             // Integers.
@@ -184,7 +202,8 @@ impl<'a> Thrift<'a> {
             12 => return self.read_struct(visit),
             _ => return None,
         };
-        self.rest = self.rest.get(usize::try_from(skipped).ok()?..)?;
+
+        self.rest = self.rest.get(usize::try_from(bytes_to_skip).ok()?..)?;
         Some(())
     }
 }

@@ -5,7 +5,7 @@ use parquet::data_type::DataType;
 use parquet::schema::types::ColumnDescriptor;
 
 use super::damaged;
-use super::scalar::{Meaning, int96, number};
+use super::scalar::{ValueType, write_int96, write_number};
 use crate::results::cell::{Cell, CellKind};
 use crate::results::error::ResultsError;
 use crate::results::formats::source::Source;
@@ -14,7 +14,7 @@ use crate::results::raw::RawColumn;
 /// A column chunk's reader, and its current batch.
 pub(super) struct Leaf {
     reader: ColumnReader,
-    meaning: Meaning,
+    value_type: ValueType,
     pub(super) batch: Batch,
 }
 
@@ -33,36 +33,39 @@ pub(super) struct Batch {
 
 impl Leaf {
     pub(super) fn new(column: &ColumnDescriptor, reader: ColumnReader) -> Self {
-        Self { reader, meaning: Meaning::of(column), batch: Batch::default() }
+        Self { reader, value_type: ValueType::of(column), batch: Batch::default() }
     }
 
     /// Replaces the batch with up to `rows` further rows.
     pub(super) fn read(&mut self, source: &Source<'_>, rows: usize) -> Result<(), ResultsError> {
         use ColumnReader as R;
-        let meaning = self.meaning;
+
+        let value_type = self.value_type;
         self.batch = match &mut self.reader {
             R::BoolColumnReader(reader) => Batch::read(source, reader, rows, |out, value| {
                 out.push_str(if *value { "true" } else { "false" });
                 CellKind::Bool
             }),
             R::Int32ColumnReader(reader) => Batch::read(source, reader, rows, |out, value| {
-                meaning.integer(out, (*value).into(), value.cast_unsigned().into())
+                value_type.write_integer(out, (*value).into(), value.cast_unsigned().into())
             }),
             R::Int64ColumnReader(reader) => Batch::read(source, reader, rows, |out, value| {
-                meaning.integer(out, *value, value.cast_unsigned())
+                value_type.write_integer(out, *value, value.cast_unsigned())
             }),
-            R::Int96ColumnReader(reader) => Batch::read(source, reader, rows, int96),
+            R::Int96ColumnReader(reader) => Batch::read(source, reader, rows, write_int96),
             R::FloatColumnReader(reader) => {
-                Batch::read(source, reader, rows, |out, value| number(out, value))
+                Batch::read(source, reader, rows, |out, value| write_number(out, value))
             }
             R::DoubleColumnReader(reader) => {
-                Batch::read(source, reader, rows, |out, value| number(out, value))
+                Batch::read(source, reader, rows, |out, value| write_number(out, value))
             }
-            R::ByteArrayColumnReader(reader) => {
-                Batch::read(source, reader, rows, |out, value| meaning.bytes(out, value.data()))
-            }
+            R::ByteArrayColumnReader(reader) => Batch::read(source, reader, rows, |out, value| {
+                value_type.write_bytes(out, value.data())
+            }),
             R::FixedLenByteArrayColumnReader(reader) => {
-                Batch::read(source, reader, rows, |out, value| meaning.bytes(out, value.data()))
+                Batch::read(source, reader, rows, |out, value| {
+                    value_type.write_bytes(out, value.data())
+                })
             }
         }?;
         Ok(())
@@ -76,7 +79,8 @@ impl Batch {
         rows: usize,
         write: impl Fn(&mut String, &T::T) -> CellKind,
     ) -> Result<Self, ResultsError> {
-        let (mut batch, mut values) = (Self::default(), Vec::new());
+        let mut batch = Self::default();
+        let mut values = Vec::new();
         (_, _, batch.entries) = reader
             .read_records(
                 rows,
@@ -85,7 +89,9 @@ impl Batch {
                 &mut values,
             )
             .map_err(|error| damaged(source, error))?;
-        let (mut text, mut bytes) = (String::new(), 0);
+
+        let mut text = String::new();
+        let mut bytes = 0;
         for value in &values {
             text.clear();
             let kind = write(&mut text, value);
@@ -105,12 +111,12 @@ impl Batch {
         self.repetitions.get(self.next_entry).copied()
     }
 
-    /// Passes an entry without a value.
+    /// Consumes an entry without a value.
     pub(super) fn skip(&mut self) {
         self.next_entry += 1;
     }
 
-    /// Passes an entry and returns its value.
+    /// Consumes an entry and returns its value.
     pub(super) fn take(&mut self) -> Option<Cell<'_>> {
         self.next_entry += 1;
         self.next_value += 1;
@@ -121,7 +127,7 @@ impl Batch {
         self.next_entry >= self.entries
     }
 
-    /// Returns whether exactly the batch's entries and values were passed.
+    /// Returns whether exactly the batch's entries and values were consumed.
     pub(super) fn is_used_up(&self) -> bool {
         self.next_entry == self.entries && self.next_value == self.values.len()
     }

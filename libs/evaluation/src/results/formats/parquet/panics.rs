@@ -13,13 +13,14 @@ thread_local! {
 pub(super) fn contain<T>(decode: impl FnOnce() -> T) -> Option<T> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let report = panic::take_hook();
+        let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             if !IS_DECODING.get() {
-                report(info);
+                previous_hook(info);
             }
         }));
     });
+
     IS_DECODING.set(true);
     let result = panic::catch_unwind(AssertUnwindSafe(decode));
     IS_DECODING.set(false);

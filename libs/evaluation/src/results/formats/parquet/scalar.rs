@@ -14,7 +14,7 @@ const JULIAN_DAY_OF_1970: i128 = 2_440_588;
 
 /// What a column's integers or bytes stand for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Meaning {
+pub(super) enum ValueType {
     Plain,
     Unsigned,
     Decimal {
@@ -28,7 +28,7 @@ pub(super) enum Meaning {
     Uuid,
 }
 
-impl Meaning {
+impl ValueType {
     pub(super) fn of(column: &ColumnDescriptor) -> Self {
         use ConvertedType as C;
         match (column.logical_type_ref(), column.converted_type()) {
@@ -51,25 +51,27 @@ impl Meaning {
     }
 
     /// Writes an integer, given as its bits read with and without a sign.
-    pub(super) fn integer(self, out: &mut String, signed: i64, unsigned: u64) -> CellKind {
+    pub(super) fn write_integer(self, out: &mut String, signed: i64, unsigned: u64) -> CellKind {
         match self {
-            Self::Unsigned => number(out, unsigned),
-            Self::Decimal { scale } => decimal(out, signed.into(), scale),
-            Self::Instant { unit } => instant(out, i128::from(signed).saturating_mul(unit)),
-            _ => number(out, signed),
+            Self::Unsigned => write_number(out, unsigned),
+            Self::Decimal { scale } => write_decimal(out, signed.into(), scale),
+            Self::Instant { unit } => write_instant(out, i128::from(signed).saturating_mul(unit)),
+            _ => write_number(out, signed),
         }
     }
 
     /// Writes a byte array; in hexadecimal if it is not text.
-    pub(super) fn bytes(self, out: &mut String, bytes: &[u8]) -> CellKind {
+    pub(super) fn write_bytes(self, out: &mut String, bytes: &[u8]) -> CellKind {
         match (self, bytes) {
-            (Self::Float16, [low, high]) => return float16(out, u16::from_le_bytes([*low, *high])),
+            (Self::Float16, [low, high]) => {
+                return write_float16(out, u16::from_le_bytes([*low, *high]));
+            }
             (Self::Decimal { scale }, [first, rest @ ..]) => {
                 let digits = rest.iter().try_fold(i128::from(*first as i8), |sum, byte| {
                     sum.checked_mul(256)?.checked_add(i128::from(*byte))
                 });
                 if let Some(digits) = digits {
-                    return decimal(out, digits, scale);
+                    return write_decimal(out, digits, scale);
                 }
             }
             (Self::Plain, _) => {
@@ -80,6 +82,7 @@ impl Meaning {
             }
             _ => {}
         }
+
         out.push_str(if self == Self::Uuid { "" } else { "0x" });
         for (index, byte) in bytes.iter().enumerate() {
             let dash = if self == Self::Uuid && matches!(index, 4 | 6 | 8 | 10) { "-" } else { "" };
@@ -90,18 +93,18 @@ impl Meaning {
 }
 
 /// Writes a number. A float gets the fewest digits that identify it in its own type.
-pub(super) fn number(out: &mut String, value: impl fmt::Debug) -> CellKind {
+pub(super) fn write_number(out: &mut String, value: impl fmt::Debug) -> CellKind {
     let _ = write!(out, "{value:?}");
     CellKind::Number
 }
 
 /// Writes the timestamp type of Spark and Hive.
-pub(super) fn int96(out: &mut String, value: &Int96) -> CellKind {
+pub(super) fn write_int96(out: &mut String, value: &Int96) -> CellKind {
     let word = |index: usize| i128::from(value.data()[index]);
-    instant(out, (word(2) - JULIAN_DAY_OF_1970) * NANOS_PER_DAY + (word(1) << 32) + word(0))
+    write_instant(out, (word(2) - JULIAN_DAY_OF_1970) * NANOS_PER_DAY + (word(1) << 32) + word(0))
 }
 
-fn decimal(out: &mut String, digits: i128, scale: usize) -> CellKind {
+fn write_decimal(out: &mut String, digits: i128, scale: usize) -> CellKind {
     let sign = if digits < 0 { "-" } else { "" };
     let _ = write!(out, "{sign}{:0width$}", digits.unsigned_abs(), width = scale + 1);
     if scale > 0 {
@@ -110,14 +113,16 @@ fn decimal(out: &mut String, digits: i128, scale: usize) -> CellKind {
     CellKind::Number
 }
 
-fn float16(out: &mut String, bits: u16) -> CellKind {
+fn write_float16(out: &mut String, bits: u16) -> CellKind {
     let magnitude = |bits: u16| match bits >> 10 {
         0 => f64::from(bits) / f64::from(1 << 24),
         exponent => {
             f64::from(1024 + (bits & 1023)) * (1_u64 << exponent) as f64 / f64::from(1 << 25)
         }
     };
-    let (sign, bits) = (if bits >> 15 == 1 { -1.0 } else { 1.0 }, bits & 0x7fff);
+
+    let sign = if bits >> 15 == 1 { -1.0 } else { 1.0 };
+    let bits = bits & 0x7fff;
     let value = match bits {
         0 => 0.0,
         0x7c00 => f64::INFINITY,
@@ -129,24 +134,28 @@ fn float16(out: &mut String, bits: u16) -> CellKind {
             let mut scales = std::iter::successors(Some(1.0), |scale| Some(scale * 10.0)).take(13);
             let shortest = scales.find_map(|scale| {
                 Some((exact * scale).round_ties_even() / scale)
-                    .filter(|near| low < *near && *near < high)
+                    .filter(|rounded| low < *rounded && *rounded < high)
             });
             shortest.unwrap_or(exact)
         }
     };
-    number(out, sign * value)
+    write_number(out, sign * value)
 }
 
 /// Writes `2024-05-01 12:00:00.5`, without the time at midnight.
-fn instant(out: &mut String, nanos: i128) -> CellKind {
+fn write_instant(out: &mut String, nanos: i128) -> CellKind {
     // Years start in March here, so that a leap day is the last day of its year.
     let days = nanos.div_euclid(NANOS_PER_DAY) + 719_468;
-    let (era, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let (year, day) = (era * 400 + year + month / 10, day - (153 * month + 2) / 5 + 1);
-    let _ = write!(out, "{year:04}-{:02}-{day:02}", (month + 2) % 12 + 1);
+    let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
+    let year_of_era =
+        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let month_from_march = (5 * day_of_year + 2) / 153;
+    let year = era * 400 + year_of_era + month_from_march / 10;
+    let month = (month_from_march + 2) % 12 + 1;
+    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
+    let _ = write!(out, "{year:04}-{month:02}-{day:02}");
+
     let time = nanos.rem_euclid(NANOS_PER_DAY);
     let (seconds, fraction) = (time / NANOS_PER_SECOND, time % NANOS_PER_SECOND);
     if time > 0 {
