@@ -28,17 +28,20 @@ enum Request {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let (mut tune, mut trials) = (None, Vec::<Trial>::new());
+    let mut tune = None;
+    let mut trials = Vec::<Trial>::new();
     for line in std::io::stdin().lines() {
         let response = match serde_json::from_str(&line?)? {
             Request::Start { method, parameters, seed } => {
-                (tune, trials) = (Some(sweep(method, parameters, seed)), Vec::new());
+                tune = Some(sweep(method, parameters, seed));
+                trials = Vec::new();
                 json!(null)
             }
             Request::Ask(loss) => {
                 if let (Some(trial), Some(loss)) = (trials.last_mut(), loss) {
                     trial.outcome = TrialOutcome::Complete { loss };
                 }
+
                 let started = Instant::now();
                 let sampler = Sampler::new(tune.as_ref().ok_or("no sweep was started")?);
                 let point: SearchPoint = sampler.suggest(&trials, 1).pop().ok_or("no point")?;

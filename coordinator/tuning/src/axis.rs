@@ -8,7 +8,7 @@ use statrs::function::beta::checked_beta_reg;
 use statrs::function::erf::{erfc, erfc_inv};
 
 /// Keeps the positions of a normal distribution off the ends, where its values are infinite.
-const TAIL: f64 = 1e-9;
+const TAIL_MARGIN: f64 = 1e-9;
 
 #[derive(Debug)]
 pub(crate) struct Axis<'a> {
@@ -24,15 +24,19 @@ impl<'a> Axis<'a> {
         let Distribution::Values { values, probabilities } = distribution else {
             return Self { distribution, cells: Vec::new(), is_ordered: true };
         };
+
         let weight = |index: usize| probabilities.get(index).copied().unwrap_or(1.0);
         let mut cells: Vec<(&str, f64)> =
             values.iter().enumerate().map(|(i, value)| (value.as_str(), weight(i))).collect();
-        let is_ordered = values.len() > 2 && values.iter().all(|value| number(value).is_some());
+        let is_ordered =
+            values.len() > 2 && values.iter().all(|value| parse_finite(value).is_some());
         if is_ordered {
-            let key = |value: &str| number(value).unwrap_or_default();
+            let key = |value: &str| parse_finite(value).unwrap_or_default();
             cells.sort_by(|a, b| key(a.0).total_cmp(&key(b.0)));
         }
-        let (total, mut sum) = (cells.iter().map(|cell| cell.1).sum::<f64>(), 0.0);
+
+        let total = cells.iter().map(|cell| cell.1).sum::<f64>();
+        let mut sum = 0.0;
         for cell in &mut cells {
             sum += cell.1;
             cell.1 = sum / total;
@@ -54,14 +58,15 @@ impl<'a> Axis<'a> {
             Distribution::Uniform { min, max, log, step } => {
                 // Two products, because `max - min` could overflow.
                 let scaled = scale(min, log) * (1.0 - position) + scale(max, log) * position;
-                format_number(unscale(scaled, log), step, (min, max))
+                format_number(unscale(scaled, log), step, min, max)
             }
             Distribution::Normal { mu, sigma, log, step } => {
-                let deviations = -SQRT_2 * erfc_inv(2.0 * position.clamp(TAIL, 1.0 - TAIL));
-                format_number(unscale(mu + sigma * deviations, log), step, (f64::MIN, f64::MAX))
+                let deviations =
+                    -SQRT_2 * erfc_inv(2.0 * position.clamp(TAIL_MARGIN, 1.0 - TAIL_MARGIN));
+                format_number(unscale(mu + sigma * deviations, log), step, f64::MIN, f64::MAX)
             }
             Distribution::Beta { a, b, step } => {
-                format_number(beta_quantile(a, b, position), step, (0.0, 1.0))
+                format_number(beta_quantile(a, b, position), step, 0.0, 1.0)
             }
         }
     }
@@ -75,16 +80,17 @@ impl<'a> Axis<'a> {
                 start.midpoint(end)
             }
             Distribution::Int { min, max } => {
-                (number(value)? - min as f64 + 0.5) / (max.abs_diff(min) as f64 + 1.0)
+                (parse_finite(value)? - min as f64 + 0.5) / (max.abs_diff(min) as f64 + 1.0)
             }
             Distribution::Uniform { min, max, log, .. } => {
-                let [min, max, value] = [min, max, number(value)?].map(|x| scale(x, log) / 2.0);
+                let [min, max, value] =
+                    [min, max, parse_finite(value)?].map(|x| scale(x, log) / 2.0);
                 (value - min) / (max - min)
             }
             Distribution::Normal { mu, sigma, log, .. } => {
-                normal_cdf((scale(number(value)?, log) - mu) / sigma)
+                normal_cdf((scale(parse_finite(value)?, log) - mu) / sigma)
             }
-            Distribution::Beta { a, b, .. } => checked_beta_reg(a, b, number(value)?).ok()?,
+            Distribution::Beta { a, b, .. } => checked_beta_reg(a, b, parse_finite(value)?).ok()?,
         };
         (0.0..=1.0).contains(&position).then_some(position)
     }
@@ -127,15 +133,16 @@ fn beta_quantile(a: f64, b: f64, position: f64) -> f64 {
     let (mut low, mut high) = (0.0_f64, 1.0);
     for _ in 0..50 {
         let middle = low.midpoint(high);
-        match checked_beta_reg(a, b, middle).is_ok_and(|below| below < position) {
-            true => low = middle,
-            false => high = middle,
+        if checked_beta_reg(a, b, middle).is_ok_and(|cdf| cdf < position) {
+            low = middle;
+        } else {
+            high = middle;
         }
     }
     low.midpoint(high)
 }
 
-fn number(text: &str) -> Option<f64> {
+fn parse_finite(text: &str) -> Option<f64> {
     text.parse().ok().filter(|value: &f64| value.is_finite())
 }
 
@@ -148,15 +155,16 @@ fn unscale(value: f64, log: bool) -> f64 {
 }
 
 /// Formats a value within `min..=max`. A whole `step` gives an integer, which `int()` accepts.
-fn format_number(value: f64, step: Option<f64>, (min, max): (f64, f64)) -> String {
+fn format_number(value: f64, step: Option<f64>, min: f64, max: f64) -> String {
     let round = |value: f64, digits: usize| format!("{value:.digits$e}").parse().unwrap_or(value);
-    let within = |value: f64| value.max(min).min(max) + 0.0;
+    let clamp = |value: f64| value.max(min).min(max) + 0.0;
     let Some(step) = step else {
         // Six digits are easier to read and copy, unless the range is too narrow for them.
         let is_narrow = max - min < value.abs() * 1e-2;
-        return format!("{:?}", within(if is_narrow { value } else { round(value, 5) }));
+        return format!("{:?}", clamp(if is_narrow { value } else { round(value, 5) }));
     };
-    let (first, last) = ((min / step - 1e-9).ceil(), (max / step + 1e-9).floor());
-    let value = within(round((value / step).round().max(first).min(last) * step, 14));
+
+    let (steps_min, steps_max) = ((min / step - 1e-9).ceil(), (max / step + 1e-9).floor());
+    let value = clamp(round((value / step).round().max(steps_min).min(steps_max) * step, 14));
     if step.fract() == 0.0 { format!("{value:.0}") } else { format!("{value:?}") }
 }

@@ -17,14 +17,19 @@ pub fn rungs(rule: &EarlyStop) -> Vec<u64> {
 }
 
 /// Returns whether to stop a trial that has reached a rung with this loss.
-/// `others` are the losses with which other trials reached that rung. A tie continues.
-pub fn should_stop(rule: &EarlyStop, loss: f64, others: &[f64]) -> bool {
+/// `other_losses` are the losses with which other trials reached that rung. A tie continues.
+pub fn should_stop(rule: &EarlyStop, loss: f64, other_losses: &[f64]) -> bool {
     if !loss.is_finite() {
         return true;
     }
-    let better = others.iter().filter(|other| **other < loss).count();
+
+    let better_count = other_losses.iter().filter(|other| **other < loss).count();
     match rule.kind {
-        EarlyStopKind::Asha => better >= ((others.len() + 1) / rule.eta.max(2) as usize).max(1),
-        EarlyStopKind::Median => others.len() >= MEDIAN_TRIALS_MIN && 2 * better > others.len(),
+        EarlyStopKind::Asha => {
+            better_count >= ((other_losses.len() + 1) / rule.eta.max(2) as usize).max(1)
+        }
+        EarlyStopKind::Median => {
+            other_losses.len() >= MEDIAN_TRIALS_MIN && 2 * better_count > other_losses.len()
+        }
     }
 }

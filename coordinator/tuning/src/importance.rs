@@ -23,11 +23,12 @@ pub fn importance(tune: &Tune, trials: &[Trial]) -> Vec<(Name, f64)> {
     if ranked.len() < TRIALS_MIN {
         return Vec::new();
     }
+
     let space = SearchSpace::new(&tune.parameters);
     let positions: Vec<_> = ranked.iter().map(|(trial, _)| space.positions(&trial.point)).collect();
     let bins: Vec<Vec<usize>> = (space.axes.iter().enumerate())
         .map(|(index, axis)| {
-            let on_axis: Vec<_> = positions.iter().map(|all| all[index]).collect();
+            let on_axis: Vec<_> = positions.iter().map(|point| point[index]).collect();
             bin_numbers(&on_axis, axis.is_ordered)
         })
         .collect();
@@ -38,6 +39,7 @@ pub fn importance(tune: &Tune, trials: &[Trial]) -> Vec<(Name, f64)> {
         let rank = residuals.len() as f64 + (tied.len() as f64 - ranked.len() as f64) / 2.0;
         residuals.extend(std::iter::repeat_n(rank, tied.len()));
     }
+
     let mut effects = vec![vec![0.0; ranked.len()]; bins.len()];
     for _ in 0..ROUNDS {
         for (effect, bins) in effects.iter_mut().zip(&bins) {
@@ -47,16 +49,17 @@ pub fn importance(tune: &Tune, trials: &[Trial]) -> Vec<(Name, f64)> {
 
     // A function with more steps fits more noise, so subtract what it would explain by chance.
     let squares = |values: &[f64]| values.iter().map(|value| value * value).sum::<f64>();
-    let steps = |bins: &Vec<usize>| bins.iter().max().map_or(0.0, |last| *last as f64);
-    let freedom = ranked.len() as f64 - 1.0 - bins.iter().map(steps).sum::<f64>();
-    let noise = squares(&residuals) / freedom.max(1.0);
+    let steps = |bins: &Vec<usize>| bins.iter().max().map_or(0.0, |last_bin| *last_bin as f64);
+    let degrees_of_freedom = ranked.len() as f64 - 1.0 - bins.iter().map(steps).sum::<f64>();
+    let noise = squares(&residuals) / degrees_of_freedom.max(1.0);
     let explained: Vec<f64> = (effects.iter().zip(&bins))
         .map(|(effect, bins)| (squares(effect) - noise * steps(bins)).max(0.0))
         .collect();
     let total: f64 = explained.iter().sum();
-    if total <= 0.0 || freedom < 1.0 {
+    if total <= 0.0 || degrees_of_freedom < 1.0 {
         return Vec::new();
     }
+
     let names = tune.parameters.iter().map(|parameter| parameter.name.clone());
     let mut shares: Vec<_> = names.zip(explained.iter().map(|part| part / total)).collect();
     shares.sort_by(|a, b| b.1.total_cmp(&a.1));
@@ -75,6 +78,7 @@ fn bin_numbers(positions: &[Option<f64>], is_ordered: bool) -> Vec<usize> {
         Some(if is_ordered { middle * BINS / sorted.len() } else { below })
     };
     let labels: Vec<Option<usize>> = positions.iter().map(label).collect();
+
     let mut distinct = labels.clone();
     distinct.sort_unstable();
     distinct.dedup();
@@ -83,10 +87,11 @@ fn bin_numbers(positions: &[Option<f64>], is_ordered: bool) -> Vec<usize> {
 
 /// Moves the mean residual of each bin into `effect`.
 fn refit(effect: &mut [f64], bins: &[usize], residuals: &mut [f64]) {
-    let mut sums = vec![(0.0, 0.0); bins.iter().max().map_or(0, |last| last + 1)];
+    let mut sums = vec![(0.0, 0.0); bins.iter().max().map_or(0, |last_bin| last_bin + 1)];
     for (bin, residual) in bins.iter().zip(residuals.iter()) {
         sums[*bin] = (sums[*bin].0 + residual, sums[*bin].1 + 1.0);
     }
+
     for ((effect, residual), bin) in effect.iter_mut().zip(residuals).zip(bins) {
         let mean = sums[*bin].0 / sums[*bin].1;
         *effect += mean;

@@ -28,20 +28,21 @@ impl AxisKernel {
             let ln_same = (spread + (1.0 - spread) / width).ln();
             return Self::Category { position, spread, ln_same, ln_other: spread.ln() };
         }
+
         // A kernel must reach the neighbouring values of a discrete hyperparameter.
         let sigma = bandwidth.sigma.max(width / 2.0);
-        let inside = normal_cdf((1.0 - position) / sigma) - normal_cdf(-position / sigma);
-        Self::Normal { mean: position, sigma, ln_peak: -(sigma * TAU.sqrt() * inside).ln() }
+        let mass_in_range = normal_cdf((1.0 - position) / sigma) - normal_cdf(-position / sigma);
+        Self::Normal { mean: position, sigma, ln_peak: -(sigma * TAU.sqrt() * mass_in_range).ln() }
     }
 
-    fn ln_density(self, at: f64) -> f64 {
+    fn ln_density(self, query: f64) -> f64 {
         match self {
             Self::Uniform => 0.0,
             Self::Normal { mean, sigma, ln_peak } => {
-                let deviations = (at - mean) / sigma;
+                let deviations = (query - mean) / sigma;
                 ln_peak - deviations * deviations / 2.0
             }
-            Self::Category { position, ln_same, .. } if position == at => ln_same,
+            Self::Category { position, ln_same, .. } if position == query => ln_same,
             Self::Category { ln_other, .. } => ln_other,
         }
     }
@@ -85,9 +86,11 @@ impl ParzenEstimator {
         let total = prior_weight + trials.iter().map(|(weight, _)| weight).sum::<f64>();
         let bandwidths: Vec<Bandwidth> = (0..axes.len()).map(bandwidth).collect();
         let kernel = |(weight, positions): &(f64, AxisPositions)| {
-            let on_axes = axes.iter().zip(positions).zip(&bandwidths);
-            let on_axes = on_axes.map(|((axis, at), reach)| AxisKernel::new(axis, *at, *reach));
-            (weight / total, on_axes.collect())
+            let axis_kernels = axes.iter().zip(positions).zip(&bandwidths);
+            let axis_kernels = axis_kernels.map(|((axis, position), axis_bandwidth)| {
+                AxisKernel::new(axis, *position, *axis_bandwidth)
+            });
+            (weight / total, axis_kernels.collect())
         };
         let prior = (prior_weight / total, vec![AxisKernel::Uniform; axes.len()]);
         Self { kernels: trials.iter().map(kernel).chain([prior]).collect() }
@@ -95,22 +98,24 @@ impl ParzenEstimator {
 
     /// Returns the density at a point. It is positive, because the prior's is.
     pub(crate) fn density(&self, positions: &AxisPositions) -> f64 {
-        let of_kernel = |(weight, on_axes): &(f64, Vec<AxisKernel>)| {
-            let terms = on_axes.iter().zip(positions);
-            let terms = terms.filter_map(|(kernel, at)| Some(kernel.ln_density((*at)?)));
+        let kernel_density = |(weight, axis_kernels): &(f64, Vec<AxisKernel>)| {
+            let terms = axis_kernels.iter().zip(positions);
+            let terms =
+                terms.filter_map(|(kernel, position)| Some(kernel.ln_density((*position)?)));
             weight * terms.sum::<f64>().exp()
         };
-        self.kernels.iter().map(of_kernel).sum()
+        self.kernels.iter().map(kernel_density).sum()
     }
 
     /// Draws a position on every axis, all from one kernel.
     pub(crate) fn sample(&self, rng: &mut TrialRng) -> Vec<f64> {
-        let mut rest = rng.unit();
+        let mut remaining_weight = rng.unit();
         let chosen = self.kernels.iter().find(|(weight, _)| {
-            rest -= weight;
-            rest < 0.0
+            remaining_weight -= weight;
+            remaining_weight < 0.0
         });
-        let on_axes = chosen.or(self.kernels.last()).into_iter().flat_map(|(_, on_axes)| on_axes);
-        on_axes.map(|kernel| kernel.sample(rng)).collect()
+        let axis_kernels =
+            chosen.or(self.kernels.last()).into_iter().flat_map(|(_, axis_kernels)| axis_kernels);
+        axis_kernels.map(|kernel| kernel.sample(rng)).collect()
     }
 }

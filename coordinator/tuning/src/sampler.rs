@@ -32,33 +32,36 @@ impl<'a> Sampler<'a> {
         if self.tune.method == TuneMethod::Grid {
             return self.untried_grid_points(trials, count);
         }
+
         // Each new point counts as a running trial for the next, so that they spread out.
         let mut pending: Vec<Trial> = Vec::new();
         let mut tried: BTreeSet<SearchPoint> = BTreeSet::new();
         for _ in 0..count {
-            let number = u32::try_from(trials.len() + pending.len()).unwrap_or(u32::MAX);
+            let trial_number = u32::try_from(trials.len() + pending.len()).unwrap_or(u32::MAX);
             let is_new = |point: &SearchPoint| {
                 !tried.contains(point) && trials.iter().all(|trial| trial.point != *point)
             };
+
             let point = match self.tune.method {
-                TuneMethod::Random => Some(self.random(&SearchPoint::new(), number, 0)),
+                TuneMethod::Random => Some(self.random(&SearchPoint::new(), trial_number, 0)),
                 TuneMethod::Tpe => {
-                    let mut rng = TrialRng::new(self.tune.seed, "tpe candidates", number);
+                    let mut rng = TrialRng::new(self.tune.seed, "tpe candidates", trial_number);
                     tpe::suggest(&self.space, trials, &pending, is_new, &mut rng)
                 }
                 TuneMethod::Sobol | TuneMethod::Grid => None,
             };
-            let point = point.unwrap_or_else(|| self.quasi_random(number, is_new));
+            let point = point.unwrap_or_else(|| self.quasi_random(trial_number, is_new));
+
             tried.insert(point.clone());
             pending.push(Trial { point, outcome: TrialOutcome::Running });
         }
         pending.into_iter().map(|trial| trial.point).collect()
     }
 
-    /// Makes the point of trial `number` from known values. Missing hyperparameters are drawn at
+    /// Makes a trial's point from the values in `fixed`. Missing hyperparameters are drawn at
     /// random, and those that the sweep does not have are dropped.
-    pub fn complete(&self, known: &SearchPoint, number: u32) -> SearchPoint {
-        self.random(known, number, 0)
+    pub fn complete(&self, fixed: &SearchPoint, trial_number: u32) -> SearchPoint {
+        self.random(fixed, trial_number, 0)
     }
 
     /// Returns whether each value of `point` that names a hyperparameter is in its distribution.
@@ -68,25 +71,33 @@ impl<'a> Sampler<'a> {
         })
     }
 
-    fn random(&self, known: &SearchPoint, number: u32, redraw: u32) -> SearchPoint {
-        self.space.point(known, |axis| {
+    fn random(&self, fixed: &SearchPoint, trial_number: u32, redraw: u32) -> SearchPoint {
+        self.space.point(fixed, |axis| {
             let purpose = format!("{} {redraw}", self.tune.parameters[axis].name);
-            TrialRng::new(self.tune.seed, &purpose, number).unit()
+            TrialRng::new(self.tune.seed, &purpose, trial_number).unit()
         })
     }
 
     /// Returns a point of the Sobol sequence, or a random one if that is not new.
-    fn quasi_random(&self, number: u32, is_new: impl Fn(&SearchPoint) -> bool) -> SearchPoint {
-        let none = SearchPoint::new();
+    fn quasi_random(
+        &self,
+        trial_number: u32,
+        is_new: impl Fn(&SearchPoint) -> bool,
+    ) -> SearchPoint {
+        let no_fixed_values = SearchPoint::new();
         let scramble = TrialRng::new(self.tune.seed, "sobol scramble", 0).bits();
-        let sobol = self.space.point(&none, |axis| {
+        let sobol = self.space.point(&no_fixed_values, |axis| {
             let dimension = axis as u32 % sobol_burley::NUM_DIMENSIONS;
-            f64::from(sobol_burley::sample(number % (1 << 16), dimension, scramble))
+            f64::from(sobol_burley::sample(trial_number % (1 << 16), dimension, scramble))
         });
+
         if is_new(&sobol) {
             return sobol;
         }
-        (0..REDRAWS).map(|redraw| self.random(&none, number, redraw)).find(is_new).unwrap_or(sobol)
+        (0..REDRAWS)
+            .map(|redraw| self.random(&no_fixed_values, trial_number, redraw))
+            .find(is_new)
+            .unwrap_or(sobol)
     }
 
     /// Shuffles the grid, so that a sweep that ends early has still varied every hyperparameter.
@@ -96,6 +107,7 @@ impl<'a> Sampler<'a> {
         for last in (1..grid.len()).rev() {
             grid.swap(last, rng.below(last + 1));
         }
+
         let tried: BTreeSet<&SearchPoint> = trials.iter().map(|trial| &trial.point).collect();
         grid.into_iter().filter(|point| !tried.contains(point)).take(count).collect()
     }

@@ -14,9 +14,10 @@ pub struct ConfirmedScore {
 pub fn confirmed_score(scores: &[f64]) -> Option<ConfirmedScore> {
     let count = scores.len() as f64;
     let mean = scores.iter().sum::<f64>() / count;
-    let interval = StudentsT::new(0.0, 1.0, count - 1.0).ok().map(|t| {
-        let variance = scores.iter().map(|x| (x - mean).powi(2)).sum::<f64>() / (count - 1.0);
-        let half_width = t.inverse_cdf(0.975) * (variance / count).sqrt();
+    let interval = StudentsT::new(0.0, 1.0, count - 1.0).ok().map(|distribution| {
+        let variance =
+            scores.iter().map(|score| (score - mean).powi(2)).sum::<f64>() / (count - 1.0);
+        let half_width = distribution.inverse_cdf(0.975) * (variance / count).sqrt();
         (mean - half_width, mean + half_width)
     });
     mean.is_finite().then_some(ConfirmedScore { mean, interval })

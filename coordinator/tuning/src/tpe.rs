@@ -31,43 +31,50 @@ pub(crate) fn suggest(
     rng: &mut TrialRng,
 ) -> Option<SearchPoint> {
     let ranked = ranked(trials);
-    let scored = ranked.iter().filter(|(_, key)| *key != FAILED).count();
-    if ranked.len() < STARTUP_TRIALS || scored == 0 {
+    let scored_count = ranked.iter().filter(|(_, key)| *key != FAILED).count();
+    if ranked.len() < STARTUP_TRIALS || scored_count == 0 {
         return None;
     }
-    let results = ranked.len() as f64;
-    let good_count = ((results * GOOD_SHARE).ceil() as usize).min(GOOD_MAX).min(scored);
+
+    let result_count = ranked.len() as f64;
+    let good_count = ((result_count * GOOD_SHARE).ceil() as usize).min(GOOD_MAX).min(scored_count);
     let (good, bad) = ranked.split_at(good_count);
-    let weights = (1..=good_count).rev().map(|place| place as f64 / good_count as f64);
-    let good: Vec<_> = weights.zip(good.iter().map(|(t, _)| space.positions(&t.point))).collect();
-    let running = trials.iter().chain(pending).filter(|t| t.outcome == TrialOutcome::Running);
+    let weights = (1..=good_count).rev().map(|rank| rank as f64 / good_count as f64);
+    let good: Vec<_> =
+        weights.zip(good.iter().map(|(trial, _)| space.positions(&trial.point))).collect();
+    let running =
+        trials.iter().chain(pending).filter(|trial| trial.outcome == TrialOutcome::Running);
     let bad = bad.iter().map(|(trial, _)| *trial).chain(running);
     let bad: Vec<_> = bad.map(|trial| (1.0, space.positions(&trial.point))).collect();
 
     // Kernels narrow as the good trials agree, but only as fast as results accumulate. Otherwise
     // the search would settle on the first valley that it finds.
     let bandwidth = |axis: usize| Bandwidth {
-        sigma: (0.6 * deviation(&good, axis)).max(2.0 / results),
-        category_spread: 0.3 * (STARTUP_TRIALS as f64 / results).powf(0.3),
+        sigma: (0.6 * deviation(&good, axis)).max(2.0 / result_count),
+        category_spread: 0.3 * (STARTUP_TRIALS as f64 / result_count).powf(0.3),
     };
     let good_density = ParzenEstimator::new(&space.axes, &good, 0.5, bandwidth);
     let bad_density = ParzenEstimator::new(&space.axes, &bad, 1.0, bandwidth);
 
     let draws = std::iter::repeat_with(|| {
-        let drawn = good_density.sample(rng);
-        space.point(&SearchPoint::new(), |axis| drawn[axis])
+        let positions = good_density.sample(rng);
+        space.point(&SearchPoint::new(), |axis| positions[axis])
     });
-    let scored = draws.take(DRAWS_MAX).filter(is_new).take(CANDIDATES).map(|point| {
+    let candidates = draws.take(DRAWS_MAX).filter(is_new).take(CANDIDATES).map(|point| {
         let positions = space.positions(&point);
         (good_density.density(&positions) / bad_density.density(&positions), point)
     });
-    scored.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, point)| point)
+    candidates.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, point)| point)
 }
 
 /// Returns the weighted standard deviation of the trials' positions on an axis.
 fn deviation(trials: &[(f64, AxisPositions)], axis: usize) -> f64 {
-    let known = || trials.iter().filter_map(|(weight, at)| Some((*weight, at[axis]?)));
-    let total = known().map(|(weight, _)| weight).sum::<f64>().max(f64::MIN_POSITIVE);
-    let mean = known().map(|(weight, at)| weight * at).sum::<f64>() / total;
-    (known().map(|(weight, at)| weight * (at - mean).powi(2)).sum::<f64>() / total).sqrt()
+    let weighted_positions =
+        || trials.iter().filter_map(|(weight, positions)| Some((*weight, positions[axis]?)));
+    let total = weighted_positions().map(|(weight, _)| weight).sum::<f64>().max(f64::MIN_POSITIVE);
+    let mean =
+        weighted_positions().map(|(weight, position)| weight * position).sum::<f64>() / total;
+    (weighted_positions().map(|(weight, position)| weight * (position - mean).powi(2)).sum::<f64>()
+        / total)
+        .sqrt()
 }

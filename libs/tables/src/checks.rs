@@ -28,18 +28,20 @@ pub struct CheckReport {
 pub fn run_checks(input: &Path, checks: &[DataCheck]) -> CheckReport {
     let mut report = check_files(input, checks)
         .unwrap_or_else(|failure| CheckReport { failures: vec![failure], passed: Vec::new() });
-    let more = report.failures.len().saturating_sub(FAILURES_MAX);
-    if more > 0 {
+
+    let omitted = report.failures.len().saturating_sub(FAILURES_MAX);
+    if omitted > 0 {
         report.failures.truncate(FAILURES_MAX);
-        report.failures.push(format!("and {more} more"));
+        report.failures.push(format!("and {omitted} more"));
     }
     report
 }
 
 fn check_files(input: &Path, checks: &[DataCheck]) -> Result<CheckReport, String> {
-    let start = |check| Ok((CheckTally::new(check), IncludeFilter::new(&check.files)?));
-    let mut tallies = checks.iter().map(start).collect::<Result<Vec<_>, String>>()?;
+    let start_tally = |check| Ok((CheckTally::new(check), IncludeFilter::new(&check.files)?));
+    let mut tallies = checks.iter().map(start_tally).collect::<Result<Vec<_>, String>>()?;
     let mut report = CheckReport::default();
+
     let tables = list_tables(input).map_err(|error| format!("cannot list the input: {error}"))?;
     for (name, path) in tables {
         let selected = tallies.iter_mut().filter(|(_, filter)| filter.matches(&name));
@@ -47,6 +49,7 @@ fn check_files(input: &Path, checks: &[DataCheck]) -> Result<CheckReport, String
         if selected.is_empty() {
             continue;
         }
+
         let columns: BTreeSet<&str> = selected.iter().flat_map(|tally| tally.columns()).collect();
         let table = match TableFormat::of_path(&name) {
             Some(format) => format.read(&path, ColumnChoice::Named(&columns)),
@@ -54,6 +57,7 @@ fn check_files(input: &Path, checks: &[DataCheck]) -> Result<CheckReport, String
                 "its compression is not supported; use gzip, or leave it out with `files`".into(),
             )),
         };
+
         let name = runyard_text::plain(&name.replace(['\n', '\r'], " "));
         match table {
             Ok(table) => selected.into_iter().for_each(|tally| tally.add(&name, &table)),
@@ -63,6 +67,7 @@ fn check_files(input: &Path, checks: &[DataCheck]) -> Result<CheckReport, String
             }
         }
     }
+
     for (tally, _) in tallies {
         let (failures, passed) = tally.finish();
         report.failures.extend(failures);
@@ -76,28 +81,32 @@ fn check_files(input: &Path, checks: &[DataCheck]) -> Result<CheckReport, String
 fn list_tables(input: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     let name_of = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut tables = Vec::new();
-    let mut add = |name: String, path: PathBuf| {
+    let mut add_if_table = |name: String, path: PathBuf| {
         if TableFormat::of_path(&name).is_some() || TableFormat::is_unsupported_archive(&name) {
             tables.push((name, path));
         }
     };
+
     let mut directories = Vec::new();
-    match fs::metadata(input)?.is_dir() {
-        true => directories.push((String::new(), input.to_owned())),
-        false => add(name_of(input), input.to_owned()),
+    if fs::metadata(input)?.is_dir() {
+        directories.push((String::new(), input.to_owned()));
+    } else {
+        add_if_table(name_of(input), input.to_owned());
     }
     while let Some((prefix, directory)) = directories.pop() {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
-            let (path, kind) = (entry.path(), entry.file_type()?);
+            let path = entry.path();
+            let kind = entry.file_type()?;
             let name = format!("{prefix}{}", name_of(&path));
             if kind.is_dir() {
                 directories.push((name + "/", path));
             } else if kind.is_file() || path.is_file() {
-                add(name, path);
+                add_if_table(name, path);
             }
         }
     }
+
     tables.sort();
     Ok(tables)
 }

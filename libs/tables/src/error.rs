@@ -27,6 +27,6 @@ impl From<std::io::Error> for TableError {
 pub(crate) fn quoted(text: &str) -> String {
     const CHARS_MAX: usize = 60;
     let start: String = text.chars().take(CHARS_MAX).collect();
-    let more = if start.len() < text.len() { "…" } else { "" };
-    format!("`{}{more}`", runyard_text::plain(&start.replace(['\n', '\r', '\t'], " ")))
+    let ellipsis = if start.len() < text.len() { "…" } else { "" };
+    format!("`{}{ellipsis}`", runyard_text::plain(&start.replace(['\n', '\r', '\t'], " ")))
 }

@@ -20,8 +20,10 @@ pub(crate) fn read(
     mut text: impl BufRead,
     choice: ColumnChoice<'_>,
 ) -> Result<TableProfile, TableError> {
-    let (mut table, mut indexes) = (TableProfile::default(), HashMap::new());
-    let (mut bytes, mut line) = (Vec::new(), 0);
+    let mut table = TableProfile::default();
+    let mut indexes = HashMap::new();
+    let mut bytes = Vec::new();
+    let mut line = 0;
     loop {
         bytes.clear();
         line += 1;
@@ -31,6 +33,7 @@ pub(crate) fn read(
             _ if bytes.trim_ascii().is_empty() => continue,
             _ => table.rows += 1,
         }
+
         for (name, value) in parse_row(bytes.trim_ascii(), line, SPECIAL_FLOATS)? {
             let index = match indexes.get(&name) {
                 Some(index) => *index,
@@ -63,7 +66,8 @@ pub(crate) fn parse_row(
 
 /// Replaces `NaN` and `Infinity` outside strings.
 fn replace_special_floats(mut rest: &[u8], specials: &SpecialFloats) -> Vec<u8> {
-    let (mut out, mut in_string) = (Vec::with_capacity(rest.len()), false);
+    let mut out = Vec::with_capacity(rest.len());
+    let mut in_string = false;
     while let Some(first) = rest.first() {
         let special = specials.iter().find(|(word, _)| !in_string && rest.starts_with(word));
         let (length, replacement) = match special {
@@ -71,6 +75,7 @@ fn replace_special_floats(mut rest: &[u8], specials: &SpecialFloats) -> Vec<u8> 
             None if *first == b'\\' && rest.len() > 1 => (2, &rest[..2]),
             None => (1, &rest[..1]),
         };
+
         in_string ^= *first == b'"';
         out.extend_from_slice(replacement);
         rest = &rest[length..];
@@ -89,6 +94,7 @@ fn add_value(column: &mut ColumnProfile, value: &Value, line: u64) {
         Value::Array(_) => ColumnType::List,
         Value::Object(_) => ColumnType::Struct,
     };
+
     if let Some(number) = value.as_f64() {
         column.extend_range(number, line);
     }

@@ -39,6 +39,7 @@ fn read_file(file: File, choice: ColumnChoice<'_>) -> Result<TableProfile, Table
     let schema = metadata.schema_descr();
     let rows = u64::try_from(metadata.num_rows()).unwrap_or(0);
     let mut table = TableProfile { rows, ..TableProfile::default() };
+
     // A field is null exactly if its first leaf says so.
     let mut first_leaves: Vec<usize> = (0..schema.num_columns()).collect();
     first_leaves.dedup_by_key(|leaf| schema.get_column_root_idx(*leaf));
@@ -47,10 +48,13 @@ fn read_file(file: File, choice: ColumnChoice<'_>) -> Result<TableProfile, Table
         let index = table.add_column(field.name())?;
         let column = &mut table.columns[index];
         column.types.extend(column_type(field).map(|kind| (kind, None)));
+
         if matches!(choice, ColumnChoice::Named(names) if names.contains(field.name())) {
             let mut scan = ColumnScan { column, field, leaf: schema.column(leaf), rows: 0 };
             for group in 0..reader.num_row_groups() {
-                let values = reader.get_row_group(group).and_then(|it| it.get_column_reader(leaf));
+                let values = reader
+                    .get_row_group(group)
+                    .and_then(|row_group| row_group.get_column_reader(leaf));
                 values.and_then(|values| scan.read_group(values)).map_err(damaged)?;
             }
             if scan.rows != rows {
@@ -100,40 +104,45 @@ impl ColumnScan<'_> {
         let leaf = self.leaf.clone();
         let is_unsigned = matches!(leaf.converted_type(), C::UINT_32 | C::UINT_64);
         let is_decimal = leaf.converted_type() == C::DECIMAL;
-        let unit = if is_decimal { 10_f64.powi(leaf.type_scale()) } else { 1.0 };
-        let integer = |signed: i64, unsigned: u64| match is_unsigned {
-            true => unsigned as f64,
-            false => signed as f64 / unit,
+        let divisor = if is_decimal { 10_f64.powi(leaf.type_scale()) } else { 1.0 };
+
+        let from_integer = |signed: i64, unsigned: u64| {
+            if is_unsigned { unsigned as f64 } else { signed as f64 / divisor }
         };
-        let bytes = |value: &ByteArray| match value.data() {
+        let from_bytes = |value: &ByteArray| match value.data() {
             [first, rest @ ..] if is_decimal => {
                 let add = |sum: f64, byte: &u8| sum * 256.0 + f64::from(*byte);
-                rest.iter().fold(f64::from(*first as i8), add) / unit
+                rest.iter().fold(f64::from(*first as i8), add) / divisor
             }
             _ => match Field::convert_byte_array(&leaf, value.clone()) {
                 Ok(Field::Float16(half)) => half.to_f64(),
                 _ => f64::NAN,
             },
         };
+
         match reader {
-            ColumnReader::BoolColumnReader(it) => self.read(it, |_| f64::NAN),
-            ColumnReader::Int96ColumnReader(it) => self.read(it, |_| f64::NAN),
-            ColumnReader::Int32ColumnReader(it) => {
-                self.read(it, |n| integer(i64::from(*n), u64::from(*n as u32)))
+            ColumnReader::BoolColumnReader(reader) => self.read(reader, |_| f64::NAN),
+            ColumnReader::Int96ColumnReader(reader) => self.read(reader, |_| f64::NAN),
+            ColumnReader::Int32ColumnReader(reader) => {
+                self.read(reader, |value| from_integer(i64::from(*value), u64::from(*value as u32)))
             }
-            ColumnReader::Int64ColumnReader(it) => self.read(it, |n| integer(*n, *n as u64)),
-            ColumnReader::FloatColumnReader(it) => self.read(it, |n| f64::from(*n)),
-            ColumnReader::DoubleColumnReader(it) => self.read(it, |n| *n),
-            ColumnReader::ByteArrayColumnReader(it) => self.read(it, bytes),
-            ColumnReader::FixedLenByteArrayColumnReader(it) => self.read(it, |it| bytes(it)),
+            ColumnReader::Int64ColumnReader(reader) => {
+                self.read(reader, |value| from_integer(*value, *value as u64))
+            }
+            ColumnReader::FloatColumnReader(reader) => self.read(reader, |value| f64::from(*value)),
+            ColumnReader::DoubleColumnReader(reader) => self.read(reader, |value| *value),
+            ColumnReader::ByteArrayColumnReader(reader) => self.read(reader, from_bytes),
+            ColumnReader::FixedLenByteArrayColumnReader(reader) => {
+                self.read(reader, |value| from_bytes(value))
+            }
         }
     }
 
-    /// Reads one row group. `number` is called only for the values of a numeric column.
+    /// Reads one row group. `to_number` is called only for the values of a numeric column.
     fn read<T: DataType>(
         &mut self,
         mut reader: ColumnReaderImpl<T>,
-        number: impl Fn(&T::T) -> f64,
+        to_number: impl Fn(&T::T) -> f64,
     ) -> Result<(), ParquetError> {
         let is_numeric = matches!(self.column.kind(), ColumnType::Int | ColumnType::Float);
         let (mut definitions, mut repetitions, mut values) = (Vec::new(), Vec::new(), Vec::new());
@@ -147,8 +156,10 @@ impl ColumnScan<'_> {
             if levels == 0 {
                 return Ok(());
             }
-            let mut numbers = values.iter().map(&number);
-            for level in (0..levels).filter(|level| repetitions.get(*level).is_none_or(|r| *r == 0))
+
+            let mut numbers = values.iter().map(&to_number);
+            for level in
+                (0..levels).filter(|level| repetitions.get(*level).is_none_or(|depth| *depth == 0))
             {
                 self.rows += 1;
                 if self.field.is_optional() && definitions.get(level) == Some(&0) {

@@ -33,9 +33,10 @@ impl ChunkReader for TableCursor {
 
     fn get_bytes(&self, offset: u64, length: usize) -> Result<Bytes, ParquetError> {
         let bytes = self.file.read_at(offset, length)?;
-        match bytes.len() == length {
-            true => Ok(bytes.into()),
-            false => Err(ParquetError::EOF("a page lies beyond the end of the file".into())),
+        if bytes.len() == length {
+            Ok(bytes.into())
+        } else {
+            Err(ParquetError::EOF("a page lies beyond the end of the file".into()))
         }
     }
 }
@@ -50,9 +51,11 @@ pub(crate) fn read(file: TableCursor) -> Result<TablePreview, TableError> {
 fn read_rows(file: TableCursor) -> Result<TablePreview, ParquetError> {
     let reader = SerializedFileReader::new(file)?;
     let metadata = reader.metadata().file_metadata();
-    let (schema, mut table) = (metadata.schema(), TablePreview::default());
+    let schema = metadata.schema();
+    let mut table = TablePreview::default();
     schema.get_fields().iter().for_each(|field| table.add_column(field.name()));
     table.is_truncated |= metadata.num_rows() > ROWS_MAX as i64;
+
     let fields = schema.get_fields().iter().take(COLUMNS_MAX).cloned().collect();
     let projection = Type::group_type_builder(schema.name()).with_fields(fields).build()?;
     for row in reader.get_row_iter(Some(projection))?.with_batch_size(BATCH_ROWS).take(ROWS_MAX) {
@@ -71,21 +74,23 @@ fn describe(field: &Field) -> String {
         Field::Bytes(bytes) => format!("<{} bytes>", bytes.len()),
         Field::Float(number) => format!("{number:?}"),
         Field::Double(number) => format!("{number:?}"),
-        Field::ListInternal(list) => format!("[{}]", joined(list.elements().iter().map(describe))),
+        Field::ListInternal(list) => {
+            format!("[{}]", join_within_cell(list.elements().iter().map(describe)))
+        }
         Field::Group(row) => {
             let pair = |(name, value): (&String, &Field)| format!("{name}: {}", describe(value));
-            format!("{{{}}}", joined(row.get_column_iter().map(pair)))
+            format!("{{{}}}", join_within_cell(row.get_column_iter().map(pair)))
         }
         Field::MapInternal(map) => {
             let pair = |(key, value): &(Field, Field)| format!("{key}: {}", describe(value));
-            format!("{{{}}}", joined(map.entries().iter().map(pair)))
+            format!("{{{}}}", join_within_cell(map.entries().iter().map(pair)))
         }
         field => field.to_string(),
     }
 }
 
 /// Joins `items` until they exceed a cell.
-fn joined(items: impl Iterator<Item = String>) -> String {
+fn join_within_cell(items: impl Iterator<Item = String>) -> String {
     let mut text = String::new();
     for item in items {
         if text.len() > CELL_BYTES_MAX {

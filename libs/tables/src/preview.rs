@@ -30,31 +30,38 @@ const SPECIAL_FLOATS: &SpecialFloats =
 pub fn preview(file: Arc<dyn TableBytes>, format: TableFormat) -> Result<TablePreview, TableError> {
     let file = TableCursor::new(file);
     match format {
-        TableFormat::Csv => delimited(text::decode(file)?, None),
-        TableFormat::Tsv => delimited(text::decode(file)?, Some(b'\t')),
-        TableFormat::JsonLines => json_lines(text::decode(file)?),
+        TableFormat::Csv => preview_delimited(text::decode(file)?, None),
+        TableFormat::Tsv => preview_delimited(text::decode(file)?, Some(b'\t')),
+        TableFormat::JsonLines => preview_json_lines(text::decode(file)?),
         TableFormat::Parquet => parquet_preview::read(file),
     }
 }
 
-fn delimited(mut text: impl BufRead, delimiter: Option<u8>) -> Result<TablePreview, TableError> {
+fn preview_delimited(
+    mut text: impl BufRead,
+    delimiter: Option<u8>,
+) -> Result<TablePreview, TableError> {
     let delimiter = delimiter.unwrap_or(detect_delimiter(text.fill_buf()?));
     let mut reader = ReaderBuilder::new()
         .delimiter(delimiter)
         .has_headers(false)
         .flexible(true)
         .from_reader(text.take(TEXT_BYTES_MAX));
-    let (mut table, mut record) = (TablePreview::default(), ByteRecord::new());
+
+    let mut table = TablePreview::default();
+    let mut record = ByteRecord::new();
     while reader.read_byte_record(&mut record).map_err(io::Error::from)? {
         if table.rows.len() == ROWS_MAX || reader.position().byte() >= TEXT_BYTES_MAX {
             table.is_truncated = true;
             break;
         }
+
         let cells = record.iter().take(COLUMNS_MAX + 1).map(String::from_utf8_lossy);
         if table.columns.is_empty() {
             cells.for_each(|name| table.add_column(&name));
             continue;
         }
+
         // Cells beyond the first row's are shown in columns without a name.
         (table.columns.len()..cells.len()).for_each(|_| table.add_column(""));
         table.add_row(cells);
@@ -62,14 +69,17 @@ fn delimited(mut text: impl BufRead, delimiter: Option<u8>) -> Result<TablePrevi
     Ok(table)
 }
 
-fn json_lines(text: impl BufRead) -> Result<TablePreview, TableError> {
-    let (mut table, mut text) = (TablePreview::default(), text.take(TEXT_BYTES_MAX));
-    let (mut names, mut bytes) = (Vec::<String>::new(), Vec::new());
+fn preview_json_lines(text: impl BufRead) -> Result<TablePreview, TableError> {
+    let mut table = TablePreview::default();
+    let mut text = text.take(TEXT_BYTES_MAX);
+    let mut names = Vec::<String>::new();
+    let mut bytes = Vec::new();
     for line in 1.. {
         bytes.clear();
         if text.read_until(b'\n', &mut bytes)? == 0 {
             break;
         }
+
         let is_blank = bytes.trim_ascii().is_empty();
         if text.limit() == 0 || table.rows.len() == ROWS_MAX && !is_blank {
             table.is_truncated = true;
@@ -78,6 +88,7 @@ fn json_lines(text: impl BufRead) -> Result<TablePreview, TableError> {
         if is_blank {
             continue;
         }
+
         let row = parse_row(bytes.trim_ascii(), line, SPECIAL_FLOATS)?;
         for name in row.keys() {
             if names.len() <= COLUMNS_MAX && !names.contains(name) {

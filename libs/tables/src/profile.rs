@@ -59,17 +59,22 @@ pub(crate) struct ColumnProfile {
 
 impl ColumnProfile {
     /// Records a value that is not null.
-    pub(crate) fn add_value(&mut self, kind: ColumnType, at: u64, text: impl FnOnce() -> String) {
+    pub(crate) fn add_value(
+        &mut self,
+        kind: ColumnType,
+        position: u64,
+        text: impl FnOnce() -> String,
+    ) {
         self.values += 1;
-        self.types.entry(kind).or_insert_with(|| Some((quoted(&text()), at)));
+        self.types.entry(kind).or_insert_with(|| Some((quoted(&text()), position)));
     }
 
-    pub(crate) fn extend_range(&mut self, number: f64, at: u64) {
+    pub(crate) fn extend_range(&mut self, number: f64, position: u64) {
         if self.min.is_none_or(|(min, _)| number < min) {
-            self.min = Some((number, at));
+            self.min = Some((number, position));
         }
         if self.max.is_none_or(|(max, _)| number > max) {
-            self.max = Some((number, at));
+            self.max = Some((number, position));
         }
     }
 
@@ -77,7 +82,7 @@ impl ColumnProfile {
     pub(crate) fn kind(&self) -> ColumnType {
         let types: Vec<ColumnType> = self.types.keys().copied().collect();
         match types.as_slice() {
-            [only] => *only,
+            [sole_type] => *sole_type,
             [ColumnType::Int, ColumnType::Float] => ColumnType::Float,
             [ColumnType::String, ColumnType::Timestamp] => ColumnType::String,
             _ => ColumnType::Any,

@@ -17,7 +17,8 @@ impl TableBytes for Vec<u8> {
     }
 
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        let rest = usize::try_from(offset).ok().and_then(|at| self.get(at..)).unwrap_or_default();
+        let rest =
+            usize::try_from(offset).ok().and_then(|start| self.get(start..)).unwrap_or_default();
         Ok(rest[..length.min(rest.len())].to_vec())
     }
 }

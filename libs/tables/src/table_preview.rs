@@ -36,6 +36,6 @@ fn shortened(text: &str) -> String {
     if text.len() <= CELL_BYTES_MAX {
         return text.to_owned();
     }
-    let end = (0..=CELL_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    let end = (0..=CELL_BYTES_MAX).rev().find(|index| text.is_char_boundary(*index)).unwrap_or(0);
     format!("{}…", &text[..end])
 }

@@ -19,10 +19,13 @@ pub(crate) fn open(path: &Path) -> Result<Box<dyn BufRead>, TableError> {
 /// Reads a text file, which may be compressed with gzip, and skips its byte order mark.
 pub(crate) fn decode(file: impl Read + 'static) -> Result<Box<dyn BufRead>, TableError> {
     let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
-    let mut reader: Box<dyn BufRead> = match file.fill_buf()?.starts_with(&[0x1f, 0x8b]) {
-        true => Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(file))),
-        false => Box::new(file),
+    let is_gzip = file.fill_buf()?.starts_with(&[0x1f, 0x8b]);
+    let mut reader: Box<dyn BufRead> = if is_gzip {
+        Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(file)))
+    } else {
+        Box::new(file)
     };
+
     let refuse = |problem: &str| Err(TableError::Malformed(problem.to_owned()));
     match reader.fill_buf()? {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => {

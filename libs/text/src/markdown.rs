@@ -7,10 +7,11 @@ const ZERO_WIDTH_SPACE: char = '\u{200b}';
 /// Escapes text for use in a table cell or a sentence.
 pub fn escape_markdown(text: &str) -> String {
     let chars: Vec<char> = break_links(&plain(text)).chars().collect();
-    let is_letter = |at: usize| chars.get(at).is_some_and(|c| c.is_alphanumeric());
+    let is_letter = |index: usize| chars.get(index).is_some_and(|c| c.is_alphanumeric());
+
     let mut out = String::with_capacity(text.len());
-    for (at, &c) in chars.iter().enumerate() {
-        let is_in_word = || at > 0 && is_letter(at - 1) && is_letter(at + 1);
+    for (index, &c) in chars.iter().enumerate() {
+        let is_in_word = || index > 0 && is_letter(index - 1) && is_letter(index + 1);
         match c {
             '<' => out.push_str("&lt;"),
             '&' => out.push_str("&amp;"),
@@ -27,11 +28,12 @@ pub fn escape_markdown(text: &str) -> String {
 /// have rendered Markdown, so a backslash does not help.
 pub fn break_links(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for (at, c) in text.char_indices() {
+    for (index, c) in text.char_indices() {
         out.push(c);
-        let (before, after) = (&text.as_bytes()[..at], &text[at + c.len_utf8()..]);
+
+        let (before, after) = (&text.as_bytes()[..index], &text[index + c.len_utf8()..]);
         let follows =
-            |word: &[u8]| before[at.saturating_sub(word.len())..].eq_ignore_ascii_case(word);
+            |word: &[u8]| before[index.saturating_sub(word.len())..].eq_ignore_ascii_case(word);
         let precedes_digit = after.starts_with(|next: char| next.is_ascii_digit());
         let would_link = match c {
             '@' | '#' => true,

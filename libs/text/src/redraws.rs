@@ -39,7 +39,7 @@ impl<T> Row<T> {
 /// be split anywhere, and each carries a tag, such as its time.
 #[derive(Debug)]
 pub struct TailScreen<T> {
-    lines: usize,
+    lines_max: usize,
     line_bytes_max: usize,
     /// Never empty.
     rows: VecDeque<Row<T>>,
@@ -53,11 +53,11 @@ pub struct TailScreen<T> {
 }
 
 impl<T: Clone + Default> TailScreen<T> {
-    /// Creates a screen for the last `lines` lines. Of a line that is longer than `line_bytes_max`,
-    /// at least that many bytes of its end are kept.
-    pub fn new(lines: usize, line_bytes_max: usize) -> Self {
+    /// Creates a screen for the last `lines_max` lines. Of a line that is longer than
+    /// `line_bytes_max`, at least that many bytes of its end are kept.
+    pub fn new(lines_max: usize, line_bytes_max: usize) -> Self {
         Self {
-            lines,
+            lines_max,
             line_bytes_max,
             rows: VecDeque::from([Row::default()]),
             cursor: 0,
@@ -77,7 +77,7 @@ impl<T: Clone + Default> TailScreen<T> {
     pub fn push(&mut self, mut bytes: &[u8], tag: &T) {
         let is_control = |byte: &u8| matches!(*byte, b'\r' | b'\n' | ESCAPE);
         while let Some(first) = bytes.first() {
-            let mut used = 1;
+            let mut consumed = 1;
             if is_control(first) {
                 self.sequence.clear();
             }
@@ -86,11 +86,11 @@ impl<T: Clone + Default> TailScreen<T> {
                 b'\n' => self.line_feed(tag),
                 byte if byte == ESCAPE || !self.sequence.is_empty() => self.escape(byte, tag),
                 _ => {
-                    used = bytes.iter().position(is_control).unwrap_or(bytes.len());
-                    self.write(&bytes[..used], tag);
+                    consumed = bytes.iter().position(is_control).unwrap_or(bytes.len());
+                    self.write(&bytes[..consumed], tag);
                 }
             }
-            bytes = &bytes[used..];
+            bytes = &bytes[consumed..];
         }
     }
 
@@ -98,7 +98,7 @@ impl<T: Clone + Default> TailScreen<T> {
     pub fn finish(mut self) -> Vec<ScreenLine<T>> {
         self.rows.retain(|row| !row.is_blank() || row.is_finished && !row.is_bar);
         let count = self.rows.len();
-        let rows = self.rows.into_iter().enumerate().skip(count.saturating_sub(self.lines));
+        let rows = self.rows.into_iter().enumerate().skip(count.saturating_sub(self.lines_max));
         rows.map(|(index, mut row)| {
             if row.is_finished || index + 1 < count {
                 row.line.bytes.push(b'\n');
@@ -112,16 +112,17 @@ impl<T: Clone + Default> TailScreen<T> {
         self.rows[self.cursor].is_finished = true;
         self.has_returned = false;
         self.has_moved = self.cursor + 1 < self.rows.len();
-        match self.has_moved {
-            true => self.cursor += 1,
-            false => self.add_row(tag),
+        if self.has_moved {
+            self.cursor += 1;
+        } else {
+            self.add_row(tag);
         }
     }
 
     fn add_row(&mut self, tag: &T) {
         let line = ScreenLine { bytes: Vec::new(), tag: tag.clone() };
         self.rows.push_back(Row { line, is_bar: false, is_finished: false });
-        if self.rows.len() > self.lines.saturating_add(SPARE_LINES) {
+        if self.rows.len() > self.lines_max.saturating_add(SPARE_LINES) {
             self.rows.pop_front();
         }
         self.cursor = self.rows.len() - 1;
@@ -137,10 +138,13 @@ impl<T: Clone + Default> TailScreen<T> {
                     self.add_row(tag);
                 }
             }
+
             self.erase();
             self.rows[self.cursor].is_bar = self.has_returned;
-            (self.has_returned, self.has_moved) = (false, false);
+            self.has_returned = false;
+            self.has_moved = false;
         }
+
         let line = &mut self.rows[self.cursor].line;
         if line.bytes.is_empty() {
             line.tag = tag.clone();
@@ -154,38 +158,43 @@ impl<T: Clone + Default> TailScreen<T> {
     fn erase(&mut self) {
         let row = &mut self.rows[self.cursor];
         row.line.bytes.clear();
-        (row.is_bar, row.is_finished, self.has_redraws) = (true, false, true);
+        row.is_bar = true;
+        row.is_finished = false;
+        self.has_redraws = true;
     }
 
     /// Collects a control sequence and applies it. Colours and unknown sequences remain as text.
     fn escape(&mut self, byte: u8, tag: &T) {
         self.sequence.push(byte);
-        let is_open = match self.sequence.len() {
+        let is_incomplete = match self.sequence.len() {
             1 => true,
             2 => byte == b'[',
             length => length < SEQUENCE_BYTES_MAX && !(b'@'..=b'~').contains(&byte),
         };
-        if is_open {
+        if is_incomplete {
             return;
         }
+
         let sequence = std::mem::take(&mut self.sequence);
         let [ESCAPE, b'[', digits @ .., command] = sequence.as_slice() else {
             return self.write(&sequence, tag);
         };
-        let number = std::str::from_utf8(digits).ok().and_then(|text| text.parse().ok());
-        let number: usize = number.unwrap_or(0);
+        let argument = std::str::from_utf8(digits).ok().and_then(|text| text.parse().ok());
+        let argument: usize = argument.unwrap_or(0);
+
         match *command {
             b'A' | b'F' => {
-                self.cursor = self.cursor.saturating_sub(number.max(1));
-                (self.has_moved, self.has_redraws) = (true, true);
+                self.cursor = self.cursor.saturating_sub(argument.max(1));
+                self.has_moved = true;
+                self.has_redraws = true;
                 self.has_returned |= *command == b'F';
             }
             b'B' => {
-                self.cursor = self.cursor.saturating_add(number.max(1)).min(self.rows.len() - 1);
+                self.cursor = self.cursor.saturating_add(argument.max(1)).min(self.rows.len() - 1);
                 self.has_moved = true;
             }
-            b'G' if number <= 1 => self.has_returned = true,
-            b'K' if number == 2 || self.has_returned => self.erase(),
+            b'G' if argument <= 1 => self.has_returned = true,
+            b'K' if argument == 2 || self.has_returned => self.erase(),
             // A final colour reset or "show cursor" must not count as a redraw with no text.
             b'm' | b'h' | b'l' if self.has_returned || self.has_moved => {}
             _ => self.write(&sequence, tag),

@@ -7,10 +7,10 @@
 pub struct Sanitiser {
     state: EscapeState,
     /// The bytes of an incomplete UTF-8 character.
-    partial: Vec<u8>,
+    partial_char: Vec<u8>,
     /// Length of the current sequence. It is limited so that an unterminated sequence cannot hide
     /// the rest of the stream.
-    swallowed: usize,
+    sequence_len: usize,
     after_cr: bool,
 }
 
@@ -36,12 +36,13 @@ impl Sanitiser {
     pub fn push(&mut self, bytes: &[u8]) -> String {
         let mut out = String::with_capacity(bytes.len());
         let joined;
-        let mut rest = if self.partial.is_empty() {
+        let mut rest = if self.partial_char.is_empty() {
             bytes
         } else {
-            joined = [std::mem::take(&mut self.partial).as_slice(), bytes].concat();
+            joined = [std::mem::take(&mut self.partial_char).as_slice(), bytes].concat();
             joined.as_slice()
         };
+
         loop {
             match std::str::from_utf8(rest) {
                 Ok(text) => {
@@ -49,15 +50,15 @@ impl Sanitiser {
                     return out;
                 }
                 Err(error) => {
-                    let (good, bad) = rest.split_at(error.valid_up_to());
-                    // `good` is valid UTF-8, so the conversion is lossless.
-                    String::from_utf8_lossy(good).chars().for_each(|c| self.step(c, &mut out));
+                    let (valid, invalid) = rest.split_at(error.valid_up_to());
+                    // The conversion is lossless, because this part is valid UTF-8.
+                    String::from_utf8_lossy(valid).chars().for_each(|c| self.step(c, &mut out));
                     let Some(length) = error.error_len() else {
-                        self.partial = bad.to_vec();
+                        self.partial_char = invalid.to_vec();
                         return out;
                     };
                     self.step(char::REPLACEMENT_CHARACTER, &mut out);
-                    rest = &bad[length..];
+                    rest = &invalid[length..];
                 }
             }
         }
@@ -66,7 +67,7 @@ impl Sanitiser {
     /// Returns any buffered text at the end of the stream.
     pub fn finish(&mut self) -> String {
         let mut out = String::new();
-        if !std::mem::take(&mut self.partial).is_empty() {
+        if !std::mem::take(&mut self.partial_char).is_empty() {
             self.step(char::REPLACEMENT_CHARACTER, &mut out);
         }
         if std::mem::take(&mut self.after_cr) {
@@ -77,19 +78,20 @@ impl Sanitiser {
 
     fn step(&mut self, c: char, out: &mut String) {
         if self.state != EscapeState::Text {
-            self.swallowed += 1;
-            if self.swallowed > SEQUENCE_MAX || c == '\n' && self.state != EscapeState::String {
+            self.sequence_len += 1;
+            if self.sequence_len > SEQUENCE_MAX || c == '\n' && self.state != EscapeState::String {
                 self.state = EscapeState::Text;
             }
         }
+
         self.state = match (self.state, c) {
-            (EscapeState::Text, '\u{1b}') => self.begin(EscapeState::Escape),
-            (EscapeState::Text, '\u{9b}') => self.begin(EscapeState::Csi),
+            (EscapeState::Text, '\u{1b}') => self.begin_sequence(EscapeState::Escape),
+            (EscapeState::Text, '\u{9b}') => self.begin_sequence(EscapeState::Csi),
             (EscapeState::Text, '\u{90}' | '\u{98}' | '\u{9d}' | '\u{9e}' | '\u{9f}') => {
-                self.begin(EscapeState::String)
+                self.begin_sequence(EscapeState::String)
             }
             (EscapeState::Text, c) => {
-                self.text(c, out);
+                self.emit(c, out);
                 EscapeState::Text
             }
             (EscapeState::Escape, '[') => EscapeState::Csi,
@@ -109,14 +111,14 @@ impl Sanitiser {
         };
     }
 
-    fn begin(&mut self, state: EscapeState) -> EscapeState {
-        self.swallowed = 0;
+    fn begin_sequence(&mut self, state: EscapeState) -> EscapeState {
+        self.sequence_len = 0;
         state
     }
 
     /// Emits an ordinary character. A lone carriage return would overwrite the line, so it becomes
     /// a newline.
-    fn text(&mut self, c: char, out: &mut String) {
+    fn emit(&mut self, c: char, out: &mut String) {
         let after_cr = std::mem::take(&mut self.after_cr);
         match c {
             '\r' => {

@@ -23,8 +23,14 @@ pub(super) struct CheckTally<'a> {
 
 impl<'a> CheckTally<'a> {
     pub(super) fn new(check: &'a DataCheck) -> Self {
-        let (nulls, failures) = (BTreeMap::new(), Vec::new());
-        Self { check, files: 0, rows: 0, nulls, failures, is_incomplete: false }
+        Self {
+            check,
+            files: 0,
+            rows: 0,
+            nulls: BTreeMap::new(),
+            failures: Vec::new(),
+            is_incomplete: false,
+        }
     }
 
     /// Returns the columns that the check names.
@@ -44,9 +50,10 @@ impl<'a> CheckTally<'a> {
         if table.rows == 0 && table.columns.is_empty() {
             return;
         }
+
         for name in self.columns() {
-            let mut found = table.columns.iter().filter(|column| column.name == name);
-            let problems = match (found.next(), found.next()) {
+            let mut matches = table.columns.iter().filter(|column| column.name == name);
+            let problems = match (matches.next(), matches.next()) {
                 (None, _) => vec![format!("is missing; the file has {}", list_columns(table))],
                 (Some(_), Some(_)) => vec!["appears twice".to_owned()],
                 (Some(column), None) => {
@@ -65,6 +72,7 @@ impl<'a> CheckTally<'a> {
         if let Some(problem) = expected.and_then(|kind| type_problem(column, *kind, is_untyped)) {
             return vec![problem];
         }
+
         let Some(range) = self.check.ranges.get(&column.name) else { return Vec::new() };
         match type_problem(column, ColumnType::Float, is_untyped) {
             Some(problem) => vec![problem],
@@ -77,10 +85,13 @@ impl<'a> CheckTally<'a> {
         if self.is_incomplete {
             return (self.failures, None);
         }
-        let patterns: Vec<String> = self.check.files.iter().map(|it| quoted(it)).collect();
-        let scope = match patterns.is_empty() {
-            true => String::new(),
-            false => format!(" matching {}", patterns.join(", ")),
+
+        let patterns: Vec<String> =
+            self.check.files.iter().map(|pattern| quoted(pattern)).collect();
+        let scope = if patterns.is_empty() {
+            String::new()
+        } else {
+            format!(" matching {}", patterns.join(", "))
         };
         if self.files == 0 {
             let endings = ".csv, .tsv, .jsonl, .ndjson or .parquet";
@@ -89,10 +100,12 @@ impl<'a> CheckTally<'a> {
                 None,
             );
         }
-        let size = format!("{} in {}{scope}", count(self.rows, "row"), count(self.files, "file"));
+
+        let size =
+            format!("{} in {}{scope}", pluralize(self.rows, "row"), pluralize(self.files, "file"));
         let mut passed = Vec::new();
         if let Some(minimum) = self.check.min_rows {
-            passed.push(format!("at least {}", count(minimum, "row")));
+            passed.push(format!("at least {}", pluralize(minimum, "row")));
             if self.rows < minimum {
                 self.failures.push(format!("found {size}, but `min-rows` is {minimum}"));
             }
@@ -100,21 +113,25 @@ impl<'a> CheckTally<'a> {
         if self.failures.is_empty() && self.nulls.is_empty() && !self.columns().is_empty() {
             self.failures.push(format!("found {size}, and no columns"));
         }
+
         for (name, CheckLimit(limit)) in &self.check.max_nulls {
             let nulls = self.nulls.get(name.as_str()).copied().unwrap_or(0);
             let share = nulls as f64 / self.rows.max(1) as f64;
             if share > *limit {
-                let (name, share, limit) = (quoted(name), percent(share), percent(*limit));
+                let name = quoted(name);
+                let share = format_percent(share);
+                let limit = format_percent(*limit);
                 self.failures.push(format!(
                     "column {name} is null in {nulls} of {size} ({share}), but `max-nulls` is {limit}"
                 ));
             }
         }
+
         let DataCheck { columns, max_nulls, ranges, .. } = self.check;
         for (number, noun) in
             [(columns.len(), "column"), (max_nulls.len(), "null limit"), (ranges.len(), "range")]
         {
-            passed.extend((number > 0).then(|| count(number as u64, noun)));
+            passed.extend((number > 0).then(|| pluralize(number as u64, noun)));
         }
         let passed = self.failures.is_empty().then(|| format!("{}: {size}", passed.join(", ")));
         (self.failures, passed)
@@ -130,9 +147,11 @@ fn type_problem(column: &ColumnProfile, expected: ColumnType, is_untyped: bool) 
         (ColumnType::String, _) if is_untyped => true,
         _ => expected == kind,
     };
-    let wrong =
+
+    let wrong_types =
         column.types.iter().filter(|(kind, example)| !is_allowed(**kind, example.is_some()));
-    let (kind, example) = wrong.min_by_key(|(_, example)| example.as_ref().map(|(_, at)| *at))?;
+    let (kind, example) =
+        wrong_types.min_by_key(|(_, example)| example.as_ref().map(|(_, position)| *position))?;
     Some(match example {
         Some((value, line)) => format!("must be {expected}, but line {line} has {value}"),
         None => format!("must be {expected}, but it is {kind}"),
@@ -141,38 +160,40 @@ fn type_problem(column: &ColumnProfile, expected: ColumnType, is_untyped: bool) 
 
 fn range_problems(column: &ColumnProfile, range: &ValueRange) -> Vec<String> {
     let unit = if column.types.values().all(Option::is_none) { "row" } else { "line" };
-    let low = column.min.zip(range.min).filter(|((value, _), limit)| *value < limit.0);
-    let high = column.max.zip(range.max).filter(|((value, _), limit)| *value > limit.0);
-    let problems =
-        [(low, "at least"), (high, "at most")].into_iter().filter_map(|(found, bound)| {
-            let ((value, at), CheckLimit(limit)) = found?;
+    let below_min = column.min.zip(range.min).filter(|((value, _), limit)| *value < limit.0);
+    let above_max = column.max.zip(range.max).filter(|((value, _), limit)| *value > limit.0);
+
+    let problems = [(below_min, "at least"), (above_max, "at most")].into_iter().filter_map(
+        |(violation, bound)| {
+            let ((value, position), CheckLimit(limit)) = violation?;
             Some(format!(
-                "must be {bound} {}, but {unit} {at} has {}",
-                number(limit),
-                number(value)
+                "must be {bound} {}, but {unit} {position} has {}",
+                format_number(limit),
+                format_number(value)
             ))
-        });
+        },
+    );
     problems.collect()
 }
 
 fn list_columns(table: &TableProfile) -> String {
     let listed = table.columns.iter().take(LISTED_COLUMNS_MAX).map(|column| quoted(&column.name));
     let mut listed: Vec<String> = listed.collect();
-    let more = table.columns.len() - listed.len();
-    listed.extend((more > 0).then(|| format!("and {more} more")));
+    let omitted = table.columns.len() - listed.len();
+    listed.extend((omitted > 0).then(|| format!("and {omitted} more")));
     if listed.is_empty() { "no columns".to_owned() } else { listed.join(", ") }
 }
 
-fn count(number: u64, noun: &str) -> String {
+fn pluralize(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Formats a number without `.0`, and with an exponent if it is very large or small.
-fn number(value: f64) -> String {
+fn format_number(value: f64) -> String {
     let text = format!("{value:?}");
     text.strip_suffix(".0").unwrap_or(&text).to_owned()
 }
 
-fn percent(share: f64) -> String {
-    format!("{}%", number((share * 1e6).round() / 1e4))
+fn format_percent(share: f64) -> String {
+    format!("{}%", format_number((share * 1e6).round() / 1e4))
 }
