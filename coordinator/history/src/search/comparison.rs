@@ -10,10 +10,10 @@ use super::SearchError;
 use super::field::{RunField, nearest};
 use super::row::SearchRow;
 use super::syntax::FilterOperator;
+use crate::run_trigger::TriggerKind;
 use crate::run_values::{compare_numbers, is_same_param};
 
 const STATES: &[&str] = &["queued", "running", "succeeded", "failed", "error", "cancelled"];
-const TRIGGERS: &[&str] = &["manual", "push", "pull_request", "schedule", "dataset", "model"];
 const DAY_MS: f64 = 86_400_000.0;
 
 /// A comparison of a field with a value.
@@ -59,7 +59,8 @@ impl FieldComparison {
                 )?,
             },
             RunField::State | RunField::Trigger if operator != FilterOperator::Contains => {
-                let valid_values = if field == RunField::State { STATES } else { TRIGGERS };
+                let valid_values =
+                    if field == RunField::State { STATES } else { TriggerKind::NAMES };
                 if !valid_values.contains(&text) {
                     return Err(invalid(&match nearest(text, valid_values.iter().copied()) {
                         Some(word) => format!("did you mean `{word}`?"),

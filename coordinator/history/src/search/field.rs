@@ -7,6 +7,7 @@ use runyard_support::shortened;
 
 use super::SearchError;
 use super::row::SearchRow;
+use crate::run_trigger::TriggerKind;
 
 /// A property of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -136,7 +137,8 @@ impl RunField {
                 number(trigger.map(|trigger| trigger.pull_request).filter(|number| *number > 0))
             }
             Self::Trigger => {
-                vec![FieldValue::Text(trigger.map_or("manual", |trigger| &trigger.kind))]
+                let kind = trigger.map_or(TriggerKind::Manual.name(), |trigger| &trigger.kind);
+                vec![FieldValue::Text(kind)]
             }
             Self::Experiment => text(mlflow.map(|info| &info.experiment)),
             Self::Task => text(mlflow.map(|info| &info.task)),

@@ -3,6 +3,7 @@
 use runyard_proto::v1::{self, SearchRunsRequest, SearchRunsResponse};
 
 use super::{RunSearch, SearchError, SearchRow};
+use crate::run_trigger::TriggerKind;
 use crate::run_values::RunValues;
 
 /// 2026-01-01.
@@ -77,6 +78,21 @@ fn filters_select_runs_newest_first() {
     assert_eq!(numbers(&search(&text).expect("valid")), [3, 1]);
     let active = SearchRunsRequest { active_only: true, ..Default::default() };
     assert_eq!(numbers(&search(&active).expect("valid")), [10]);
+}
+
+#[test]
+fn runs_that_an_alarm_started_can_be_searched() {
+    let mut alarm_run = row(2, "1", &[]);
+    let trigger = v1::Trigger { kind: TriggerKind::Alarm.name().into(), ..Default::default() };
+    alarm_run.head.run.as_mut().expect("a pipeline run").trigger = Some(trigger);
+
+    let request = SearchRunsRequest { filter: "trigger = alarm".into(), ..Default::default() };
+    let mut search = RunSearch::new(&request, START_MS).expect("a valid filter");
+    for run in [row(1, "1", &[]), alarm_run, row(3, "1", &[])] {
+        search.offer(run);
+    }
+
+    assert_eq!(numbers(&search.finish().expect("a page")), [2]);
 }
 
 #[test]
