@@ -18,6 +18,7 @@ mod install;
 mod key;
 mod pip_config;
 mod plan;
+mod pyenv;
 mod scope;
 mod spec;
 mod step_runner;

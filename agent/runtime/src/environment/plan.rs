@@ -53,7 +53,7 @@ impl BuildHost {
     }
 
     pub(super) fn find_program(&self, name: &str) -> Option<PathBuf> {
-        find_program(name, self.variables.get("PATH")?, self.account())
+        find_program(name, &self.variables, self.account())
     }
 
     /// Returns the plan for `spec`. Fails if the host lacks a tool.

@@ -5,7 +5,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::{EnvironmentCache, EnvironmentError};
+use super::variables::BuildVariables;
+use super::{EnvironmentCache, EnvironmentError, pyenv};
 use crate::account::Account;
 use crate::spec::UnixUser;
 
@@ -82,17 +83,19 @@ fn query_interpreter(
     version.starts_with('3').then_some(PythonInterpreter { path, version })
 }
 
-/// Finds a program on `search_path` that `user` can read. Root's own may be in a home directory that
-/// others cannot access.
+/// Finds a program on `PATH`, or behind a pyenv shim there, that `user` can read. Root's own may be
+/// in a home directory that others cannot access.
 pub(super) fn find_program(
     name: &str,
-    search_path: &str,
+    variables: &BuildVariables,
     user: Option<&Account>,
 ) -> Option<PathBuf> {
     let is_readable = |path: &Path| {
         user.is_none_or(|user| user.reading(|| File::open(path).is_ok()).unwrap_or(false))
     };
-    let mut candidates = std::env::split_paths(search_path).map(|dir| dir.join(name));
+
+    let mut candidates = std::env::split_paths(variables.get("PATH")?)
+        .flat_map(|dir| pyenv::resolve_shim(dir.join(name), variables.get("PYENV_VERSION")));
     let program = candidates.find(|path| is_executable(path) && is_readable(path))?;
     // Builds have another working directory.
     std::path::absolute(program).ok()

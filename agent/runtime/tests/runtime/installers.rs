@@ -1,15 +1,18 @@
 //! Tests that uv and pip install the same packages from loopback indexes, and conda environments.
 
 use std::ffi::OsString;
+use std::fs::Permissions;
 use std::ops::ControlFlow;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
+use runyard_runtime::Account;
 use runyard_runtime::environment::{
-    BuildSecrets, BuiltEnvironment, CondaPackages, EnvironmentCache, EnvironmentSpec,
-    LockedPackage, PackageIndex, UvSources,
+    BuildSecrets, BuiltEnvironment, CacheScope, CondaPackages, EnvironmentCache, EnvironmentError,
+    EnvironmentSpec, LockedPackage, PackageIndex, UvSources,
 };
-use runyard_testkit::skip_without;
+use runyard_testkit::{skip, skip_without};
 
 use crate::common::until;
 
@@ -43,10 +46,35 @@ impl IndexedHost {
                 std::env::split_paths(&path).map(|dir| dir.join(tool)).find(|it| it.exists());
             std::os::unix::fs::symlink(found.expect("installed"), bin.join(tool)).expect("linked");
         }
-        host.set("PATH", bin);
+        // A version manager's shim for uv is a script, which needs bash and the usual utilities.
+        let system = if tools.contains(&"uv") { ":/usr/bin:/bin" } else { "" };
+        host.set("PATH", format!("{}{system}", bin.display()));
         host.set("HOME", host.path(""));
         host.set("PIP_INDEX_URL", host.index("main"));
         host
+    }
+
+    /// Makes the host's `uv` a pyenv shim for the shell command `program`. Like pyenv's own, the shim
+    /// fails below a `.python-version` that names a version which is not installed.
+    fn install_pyenv_uv(&self, program: &str) {
+        let shim = r#"#!/usr/bin/env bash
+root=$(dirname "$(realpath "$0")")/.. dir=$PWD
+until [[ -z $dir || -f $dir/.python-version ]]; do dir=${dir%/*}; done
+version=${PYENV_VERSION:-$(cat "$dir/.python-version" 2>/dev/null || echo 3.11.7)}
+exec "$root/versions/$version/bin/uv" "$@"
+"#;
+        let program = format!("#!/bin/sh\n{program}\n");
+        for (folder, script) in [("pyenv/shims", shim), ("pyenv/versions/3.11.7/bin", &program)] {
+            // Another process writes the file. A child that another test forks would inherit our
+            // descriptor, and running the script would fail with ETXTBSY.
+            let write =
+                r#"umask 022; mkdir -p "$0" && printf %s "$1" >"$0/uv" && chmod +x "$0/uv""#;
+            let status =
+                Command::new("sh").args(["-c", write]).arg(self.path(folder)).arg(script).status();
+            assert!(status.expect("sh").success());
+        }
+        std::os::unix::fs::symlink(self.path("pyenv/shims/uv"), self.path("bin/uv"))
+            .expect("linked");
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -212,6 +240,64 @@ fn uv_asks_its_mirror_for_a_missing_python() {
     let error = get(&host.cache(), &spec).expect_err("the mirror is empty");
     assert!(error.contains("cannot download it") && error.contains("cpython-3.9.19"), "{error}");
     assert!(error.contains(&host.url), "{error}");
+}
+
+#[test]
+fn pyenv_shim_of_uv_works_in_a_project_whose_python_version_is_missing() {
+    if skip_without(&["uv"]) {
+        return;
+    }
+    let host = IndexedHost::start(&["uv"]);
+    std::fs::remove_file(host.path("bin/uv")).expect("removed");
+    // This machine's uv may be a shim too, so start it as the test's own shell would.
+    let path = std::env::var("PATH").expect("a PATH");
+    let cwd = std::env::current_dir().expect("a working directory");
+    let version = std::env::var("PYENV_VERSION").unwrap_or_default();
+    host.install_pyenv_uv(&format!(
+r#"cd {cwd:?} && PATH={path:?} PYENV_VERSION={version:?} exec uv --directory "$OLDPWD" "$@""#
+));
+
+    // As with `runyard dev`, the cache is below the project's directory.
+    let project = "[project]\nname = 'app'\nversion = '1'\ndependencies = ['einops']\n";
+    let lock = "version = 1\nrequires-python = '>=3.9'\n\
+        [[package]]\nname = 'app'\nversion = '1'\nsource = { virtual = '.' }\ndependencies = [{ name = 'einops' }]\n\
+        [[package]]\nname = 'einops'\nversion = '1.0'\nsource = { registry = 'https://pypi.org/simple' }\n";
+    for (name, text) in
+        [("pyproject.toml", project), ("uv.lock", lock), (".python-version", "3.11.99\n")]
+    {
+        std::fs::write(host.path(name), text).expect("written");
+    }
+
+    // A scope also hides most of the agent's variables from the build.
+    let scope = CacheScope { name: "fork".into(), home: host.path("home") };
+    let cache = host.cache().with_scope(Some(scope));
+    let exported = cache.export_uv_lock(host.root.path()).expect("exported");
+    let built = get(&cache, &list(exported)).expect("built");
+    assert_eq!(installed(&built, "einops"), "1.0@main");
+}
+
+#[test]
+fn pyenv_shim_counts_only_if_the_stage_user_can_read_its_uv() {
+    let is_root = nix::unistd::Uid::effective().is_root();
+    let (true, Some(nobody)) = (is_root, Account::find("nobody").expect("the list of users"))
+    else {
+        return skip("building as another user needs root and the user `nobody`");
+    };
+    let host = IndexedHost::start(&[]);
+    host.install_pyenv_uv("echo einops==1.0");
+    let cache = host.cache().with_build_user(Some((nobody, host.path("home"))));
+    let set_mode = |name, mode| {
+        std::fs::set_permissions(host.path(name), Permissions::from_mode(mode)).expect("set")
+    };
+
+    set_mode("", 0o755);
+    assert_eq!(cache.export_uv_lock(host.root.path()).expect("exported"), "einops==1.0\n");
+
+    for private in ["pyenv/versions", "pyenv"] {
+        set_mode(private, 0o700);
+        let exported = cache.export_uv_lock(host.root.path());
+        assert!(matches!(exported, Err(EnvironmentError::NoUv { .. })), "{private}: {exported:?}");
+    }
 }
 
 #[test]
