@@ -11,13 +11,14 @@ use crate::python::{PyValue, assigned_arguments};
 /// Returns the arguments in order, up to the first one without a name, because later ones could not
 /// be passed.
 pub(super) fn arguments(text: &str) -> Vec<ScriptOption> {
-    let mut found: BTreeMap<usize, ScriptOption> = BTreeMap::new();
+    let mut by_index: BTreeMap<usize, ScriptOption> = BTreeMap::new();
     for argument in assigned_arguments(text) {
         let name = argument.name.to_ascii_lowercase();
         let name = name.trim_matches('_').to_owned();
         if Name::new(&name).is_err() || argument.index == 0 {
             continue;
         }
+
         let kind = match (argument.converted.as_deref(), &argument.default) {
             (Some("int"), _) => OptionType::Int,
             (Some("float"), _) => OptionType::Float,
@@ -25,7 +26,7 @@ pub(super) fn arguments(text: &str) -> Vec<ScriptOption> {
             (None, Some(PyValue::Float(_))) => OptionType::Float,
             _ => OptionType::Text,
         };
-        found.entry(argument.index).or_insert_with(|| ScriptOption {
+        by_index.entry(argument.index).or_insert_with(|| ScriptOption {
             flag: String::new(),
             name,
             kind,
@@ -37,10 +38,11 @@ pub(super) fn arguments(text: &str) -> Vec<ScriptOption> {
             told: false,
         });
     }
+
     let mut in_order = Vec::new();
-    for (expected, (index, option)) in (1..).zip(found) {
-        if index != expected
-            || in_order.iter().any(|known: &ScriptOption| known.name == option.name)
+    for (expected_index, (index, option)) in (1..).zip(by_index) {
+        if index != expected_index
+            || in_order.iter().any(|earlier: &ScriptOption| earlier.name == option.name)
         {
             break;
         }

@@ -52,9 +52,10 @@ pub(crate) fn read(root: &Path, files: &RepositoryFiles) -> Option<DvcProject> {
     if project.stages.is_empty() && project.problems.is_empty() {
         return None;
     }
+
     for path in files.paths().filter(|path| path.ends_with(".dvc")).take(FILES_MAX) {
         match value::load(root, path) {
-            Ok(pointer) => project.tracked.extend(recorded_outputs(folder_of(path), &pointer)),
+            Ok(dvc_file) => project.tracked.extend(recorded_outputs(folder_of(path), &dvc_file)),
             Err(reason) => project.problems.push(reason),
         }
     }
@@ -65,46 +66,54 @@ impl DvcProject {
     fn read_pipeline(&mut self, root: &Path, path: &str, style: FlagStyle) -> Result<(), String> {
         const KEYS: [&str; 7] =
             ["stages", "vars", "params", "metrics", "plots", "artifacts", "datasets"];
-        let (document, folder) = (value::load(root, path)?, folder_of(path));
-        let unknown = |(key, _): &&(String, DvcValue)| !KEYS.contains(&key.as_str());
-        if let Some((key, _)) = document.as_map("the file")?.iter().find(unknown) {
+
+        let document = value::load(root, path)?;
+        let folder = folder_of(path);
+        let is_unknown_key = |(key, _): &&(String, DvcValue)| !KEYS.contains(&key.as_str());
+        if let Some((key, _)) = document.as_map("the file")?.iter().find(is_unknown_key) {
             return Err(format!("`{key}` is not a key of dvc.yaml"));
         }
+
         let definitions = document.field("stages").as_map("`stages`")?;
         if definitions.is_empty() {
             return Ok(());
         }
+
         let mut scope = VariableScope::new(root, style);
         if let Some(params) = resolve(folder, "params.yaml").filter(|path| root.join(path).exists())
         {
             scope.load_file(&params, None)?;
         }
         scope.load_vars(folder, document.field("vars"), true)?;
+
         for (name, definition) in definitions {
-            let room = STAGES_MAX.saturating_sub(self.stages.len());
-            match expand::stages(name, definition, folder, &scope, room) {
+            let remaining_stages = STAGES_MAX.saturating_sub(self.stages.len());
+            match expand::stages(name, definition, folder, &scope, remaining_stages) {
                 Ok(stages) => self.stages.extend(stages),
                 Err(reason) => self
                     .problems
                     .push(format!("the stage `{name}` of {path} was not imported: {reason}")),
             }
         }
+
         // Types and `dvc.lock` only refine the outputs, so errors in them lose no stage.
         for (_, artifact) in document.field("artifacts").as_map("").unwrap_or_default() {
             let text = |key| scope.text(&artifact.field(key).scalar()?).ok();
             let path = text("path").and_then(|path| resolve(folder, &path));
             self.artifacts.extend(path.zip(text("type")));
         }
+
         let lock = value::load(root, &path.replace("dvc.yaml", "dvc.lock")).unwrap_or_default();
-        for (name, locked) in lock.field("stages").as_map("").unwrap_or_default() {
+        for (name, lock_entry) in lock.field("stages").as_map("").unwrap_or_default() {
             let Some(stage) = self.stages.iter().rfind(|stage| stage.name == *name) else {
                 continue;
             };
-            let outputs = locked.field("outs").as_list("").unwrap_or_default().iter();
-            let files = outputs
-                .filter(|out| out.field("md5").scalar().is_some_and(|md5| !md5.ends_with(".dir")));
+            let outputs = lock_entry.field("outs").as_list("").unwrap_or_default().iter();
+            let files = outputs.filter(|output| {
+                output.field("md5").scalar().is_some_and(|md5| !md5.ends_with(".dir"))
+            });
             self.file_outputs.extend(
-                files.filter_map(|out| resolve(&stage.folder, &out.field("path").scalar()?)),
+                files.filter_map(|output| resolve(&stage.folder, &output.field("path").scalar()?)),
             );
         }
         Ok(())
@@ -112,10 +121,12 @@ impl DvcProject {
 }
 
 /// Returns the paths that a `.dvc` file in `folder` tracks.
-fn recorded_outputs(folder: &str, pointer: &DvcValue) -> Vec<String> {
-    let folder = resolve(folder, &pointer.field("wdir").scalar().unwrap_or_default());
-    let outputs = pointer.field("outs").as_list("").unwrap_or_default().iter();
-    outputs.filter_map(|out| resolve(folder.as_ref()?, &out.field("path").scalar()?)).collect()
+fn recorded_outputs(folder: &str, dvc_file: &DvcValue) -> Vec<String> {
+    let folder = resolve(folder, &dvc_file.field("wdir").scalar().unwrap_or_default());
+    let outputs = dvc_file.field("outs").as_list("").unwrap_or_default().iter();
+    outputs
+        .filter_map(|output| resolve(folder.as_ref()?, &output.field("path").scalar()?))
+        .collect()
 }
 
 /// Joins `path` to `folder` and removes `.` and `..`. Returns `None` for a URL, an absolute path, or
@@ -124,6 +135,7 @@ pub(crate) fn resolve(folder: &str, path: &str) -> Option<String> {
     if path.starts_with(['/', '~']) || path.contains("://") || path.contains(char::is_control) {
         return None;
     }
+
     let mut parts = Vec::new();
     for part in folder.split('/').chain(path.split('/')) {
         match part {

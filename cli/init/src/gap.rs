@@ -26,7 +26,8 @@ impl PipelineGap {
     /// Formats the gap as comment lines, indented by `indent` spaces.
     pub(crate) fn comment(&self, indent: usize) -> String {
         let margin = " ".repeat(indent);
-        let (mut text, mut line) = (String::new(), format!("{margin}# TODO:"));
+        let mut text = String::new();
+        let mut line = format!("{margin}# TODO:");
         for word in self.message.split_whitespace() {
             if line.len() + word.len() >= COMMENT_WIDTH && line.len() > indent + "# TODO:".len() {
                 text.push_str(&format!("{line}\n"));

@@ -14,10 +14,12 @@ pub(super) fn text(root: &Path, repository: &Repository, pipeline: &str) -> Opti
     if root.join(NAME).symlink_metadata().is_ok() {
         return None;
     }
+
     let mut text =
         "# Files to exclude from the code snapshot, even if git tracks them (.gitignore syntax).\n\
          .github/\n.vscode/\n.idea/\n__pycache__/\n"
             .to_owned();
+
     let literals = || repository.scripts().flat_map(|script| &script.literals);
     // The scripts of an imported pipeline are not analysed, so any notebook may be in use.
     let is_analysed = repository.scripts().next().is_some();
@@ -26,6 +28,7 @@ pub(super) fn text(root: &Path, repository: &Repository, pipeline: &str) -> Opti
             text.push_str(&format!("{pattern}\n"));
         }
     }
+
     if !repository.in_git {
         text.push_str(".venv/\nvenv/\n");
         for data in &repository.data {

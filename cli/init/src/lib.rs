@@ -97,6 +97,7 @@ fn with_findings(
             option_count: script.options.len(),
         })
         .collect();
+
     GeneratedPipeline {
         text: composed.text,
         notes: composed.notes,
@@ -109,12 +110,4 @@ fn with_findings(
 }
 
 #[cfg(test)]
-mod dvc_tests;
-#[cfg(test)]
-mod gap_tests;
-#[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod trigger_tests;
-#[cfg(test)]
-mod wandb_tests;

@@ -39,12 +39,12 @@ pub(super) fn options(text: &str) -> Vec<ScriptOption> {
     for call in calls(text) {
         let option = match call.method() {
             "add_argument" => parse_argparse_option(&call),
-            "option" if is_click(&call) => click(&call, false),
-            "argument" if is_click(&call) => click(&call, true),
+            "option" if is_click(&call) => parse_click_option(&call, false),
+            "argument" if is_click(&call) => parse_click_option(&call, true),
             _ => None,
         };
         let Some(option) = option else { continue };
-        if !options.iter().any(|known| known.name == option.name) {
+        if !options.iter().any(|added| added.name == option.name) {
             options.push(option);
         }
     }
@@ -57,19 +57,21 @@ fn is_click(call: &PyCall) -> bool {
 
 /// Parses an `add_argument` call.
 pub(super) fn parse_argparse_option(call: &PyCall) -> Option<ScriptOption> {
-    let names = texts(&call.positional);
-    let long = names.iter().find(|name| name.starts_with("--"));
-    let flag = long.or_else(|| names.iter().find(|name| name.starts_with('-')));
-    let bare = names.iter().find(|name| !name.starts_with('-'));
-    if flag.is_none() && bare.is_none() {
+    let names = string_literals(&call.positional);
+    let long_flag = names.iter().find(|name| name.starts_with("--"));
+    let flag = long_flag.or_else(|| names.iter().find(|name| name.starts_with('-')));
+    let bare_name = names.iter().find(|name| !name.starts_with('-'));
+    if flag.is_none() && bare_name.is_none() {
         return None;
     }
+
     // A parameter holds a single value, so multi-valued options are skipped.
-    let is_optional_place =
+    let is_optional_positional =
         flag.is_none() && call.keyword("nargs") == Some(&PyValue::Text("?".into()));
-    if call.keyword("nargs").is_some() && !is_optional_place {
+    if call.keyword("nargs").is_some() && !is_optional_positional {
         return None;
     }
+
     let action = match call.keyword("action") {
         Some(PyValue::Text(action)) => action.as_str(),
         Some(PyValue::Code(action)) => action.as_str(),
@@ -78,48 +80,53 @@ pub(super) fn parse_argparse_option(call: &PyCall) -> Option<ScriptOption> {
     if matches!(action, "version" | "help" | "append" | "count") {
         return None;
     }
-    let switch = action != "store";
-    let mut option = build(call, flag.cloned(), bare.cloned(), switch, flag.is_none())?;
-    option.required &= !is_optional_place;
+
+    let is_switch = action != "store";
+    let mut option =
+        build_option(call, flag.cloned(), bare_name.cloned(), is_switch, flag.is_none())?;
+    option.required &= !is_optional_positional;
     // Without `type`, a value from the command line stays a string, and `type=bool` makes "false"
     // true. Passing such an option its own default would change the script's behaviour.
     let is_unconverted = call.keyword("type").is_none() && option.kind != OptionType::Text;
-    if !switch && (is_unconverted || option.kind == OptionType::Bool) {
+    if !is_switch && (is_unconverted || option.kind == OptionType::Bool) {
         option.default = None;
     }
     Some(option)
 }
 
-fn click(call: &PyCall, positional: bool) -> Option<ScriptOption> {
-    let names = texts(&call.positional);
+fn parse_click_option(call: &PyCall, is_positional: bool) -> Option<ScriptOption> {
+    let names = string_literals(&call.positional);
     let flag = names.iter().find(|name| name.starts_with("--")).cloned();
     // `--shout/--no-shout` is a switch with two names.
-    let pair = flag.as_ref().is_some_and(|flag| flag.contains('/'));
+    let is_flag_pair = flag.as_ref().is_some_and(|flag| flag.contains('/'));
     let flag = flag.map(|flag| flag.split('/').next().unwrap_or_default().to_owned());
-    let bare = names.iter().find(|name| !name.starts_with('-')).cloned();
+    let bare_name = names.iter().find(|name| !name.starts_with('-')).cloned();
     if call.keyword("nargs").is_some() || call.keyword("multiple").is_some() {
         return None;
     }
-    let switch = pair || call.keyword("is_flag") == Some(&PyValue::Bool(true));
-    match positional {
-        true => build(call, None, bare, false, true),
-        false => build(call, flag, bare, switch, false),
+
+    let is_switch = is_flag_pair || call.keyword("is_flag") == Some(&PyValue::Bool(true));
+    if is_positional {
+        build_option(call, None, bare_name, false, true)
+    } else {
+        build_option(call, flag, bare_name, is_switch, false)
     }
 }
 
-fn build(
+fn build_option(
     call: &PyCall,
     flag: Option<String>,
-    bare: Option<String>,
-    switch: bool,
-    positional: bool,
+    bare_name: Option<String>,
+    is_switch: bool,
+    is_positional: bool,
 ) -> Option<ScriptOption> {
     let word = match &flag {
         Some(flag) => flag.trim_start_matches('-').to_owned(),
-        None => bare?,
+        None => bare_name?,
     };
     let name = word.to_ascii_lowercase();
     Name::new(&name).ok()?;
+
     let default = call
         .keyword("default")
         .cloned()
@@ -127,24 +134,42 @@ fn build(
     let choices = match (call.keyword("choices"), call.keyword("type")) {
         (Some(PyValue::List(items)), _) => items.clone(),
         // `click.Choice(["a", "b"])` is parsed as code, so extract its strings.
-        (_, Some(PyValue::Code(code))) if code.contains("Choice") => quoted(code),
+        (_, Some(PyValue::Code(code))) if code.contains("Choice") => quoted_strings(code),
         _ => Vec::new(),
     };
     // argparse does not check the default against the choices, but a parameter does.
-    let choices =
-        if default.as_ref().is_none_or(|d| choices.contains(d)) { choices } else { Vec::new() };
-    let kind = if switch { OptionType::Bool } else { kind(call.keyword("type"), default.as_ref()) };
+    let choices = if default.as_ref().is_none_or(|default| choices.contains(default)) {
+        choices
+    } else {
+        Vec::new()
+    };
+
+    let kind = if is_switch {
+        OptionType::Bool
+    } else {
+        infer_type(call.keyword("type"), default.as_ref())
+    };
     let help = match call.keyword("help") {
         Some(PyValue::Text(help)) => help.split_whitespace().collect::<Vec<_>>().join(" "),
         _ => String::new(),
     };
     let required = call.keyword("required") == Some(&PyValue::Bool(true))
-        || positional && call.keyword("default").is_none();
-    let flag = if positional { String::new() } else { flag.unwrap_or_default() };
-    Some(ScriptOption { flag, name, kind, default, required, choices, help, switch, told: false })
+        || is_positional && call.keyword("default").is_none();
+    let flag = if is_positional { String::new() } else { flag.unwrap_or_default() };
+    Some(ScriptOption {
+        flag,
+        name,
+        kind,
+        default,
+        required,
+        choices,
+        help,
+        switch: is_switch,
+        told: false,
+    })
 }
 
-fn kind(declared: Option<&PyValue>, default: Option<&PyValue>) -> OptionType {
+fn infer_type(declared: Option<&PyValue>, default: Option<&PyValue>) -> OptionType {
     match (declared, default) {
         (Some(PyValue::Code(word)), _) => match word.rsplit('.').next().unwrap_or_default() {
             "int" | "INT" => OptionType::Int,
@@ -161,16 +186,16 @@ fn kind(declared: Option<&PyValue>, default: Option<&PyValue>) -> OptionType {
     }
 }
 
-fn texts(values: &[PyValue]) -> Vec<String> {
-    let texts = values.iter().filter_map(|value| match value {
+fn string_literals(values: &[PyValue]) -> Vec<String> {
+    let string_literals = values.iter().filter_map(|value| match value {
         PyValue::Text(text) => Some(text.clone()),
         _ => None,
     });
-    texts.collect()
+    string_literals.collect()
 }
 
 /// Returns the double-quoted strings in a code fragment.
-fn quoted(code: &str) -> Vec<PyValue> {
+fn quoted_strings(code: &str) -> Vec<PyValue> {
     code.split('"').skip(1).step_by(2).map(|word| PyValue::Text(word.to_owned())).collect()
 }
 

@@ -49,9 +49,9 @@ pub(super) fn calls(text: &str) -> Vec<PyCall> {
     let mut calls = Vec::new();
     for (index, pair) in tokens.windows(2).enumerate() {
         let [PyToken::Name(name), PyToken::Mark('(')] = pair else { continue };
-        let defined = index > 0
+        let is_definition = index > 0
             && matches!(&tokens[index - 1], PyToken::Name(word) if word == "def" || word == "class");
-        if !defined {
+        if !is_definition {
             let mut call = call(name, &tokens[index + 2..]);
             if let [.., PyToken::Name(variable), PyToken::Mark('=')] = &tokens[..index] {
                 call.assigned = Some(variable.clone());
@@ -66,9 +66,9 @@ pub(super) fn calls(text: &str) -> Vec<PyCall> {
 /// Returns the parenthesized value, if `before` ends with `).`.
 fn receiver(before: &[PyToken]) -> Option<PyValue> {
     let [before @ .., PyToken::Mark(')'), PyToken::Mark('.')] = before else { return None };
-    let begin =
-        before.iter().rev().take(RECEIVER_TOKENS_MAX).position(|t| *t == PyToken::Mark('('))?;
-    let inner: Vec<&PyToken> = before[before.len() - begin..].iter().collect();
+    let inner_len =
+        before.iter().rev().take(PATH_TOKENS_MAX).position(|token| *token == PyToken::Mark('('))?;
+    let inner: Vec<&PyToken> = before[before.len() - inner_len..].iter().collect();
     Some(value(&inner))
 }
 
@@ -84,14 +84,16 @@ pub(super) fn constants_with(
     mut constants: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     let tokens = tokens(text);
-    for (at, pair) in tokens.windows(2).enumerate() {
+    for (index, pair) in tokens.windows(2).enumerate() {
         let [PyToken::Name(name), PyToken::Mark('=')] = pair else { continue };
-        let argument = at > 0 && matches!(tokens[at - 1], PyToken::Mark('(' | ','));
-        if argument || constants.contains_key(name) {
+        let is_keyword_argument =
+            index > 0 && matches!(tokens[index - 1], PyToken::Mark('(' | ','));
+        if is_keyword_argument || constants.contains_key(name) {
             continue;
         }
+
         // The tokens do not mark statement boundaries, so take the longest prefix that is a path.
-        let rest: Vec<&PyToken> = tokens[at + 2..].iter().take(RECEIVER_TOKENS_MAX).collect();
+        let rest: Vec<&PyToken> = tokens[index + 2..].iter().take(PATH_TOKENS_MAX).collect();
         let path = (1..=rest.len()).rev().find_map(|end| path(&value(&rest[..end]), &constants));
         if let Some(path) = path {
             constants.insert(name.clone(), path);
@@ -107,23 +109,25 @@ pub(super) fn path(value: &PyValue, constants: &BTreeMap<String, String>) -> Opt
         PyValue::Code(code) => code,
         _ => return None,
     };
-    let joined = ["os.path.join ( ", "path.join ( ", "join ( "];
-    let parts: Vec<&str> = match joined.iter().find_map(|call| code.strip_prefix(call)) {
+
+    let join_prefixes = ["os.path.join ( ", "path.join ( ", "join ( "];
+    let parts: Vec<&str> = match join_prefixes.iter().find_map(|call| code.strip_prefix(call)) {
         Some(inner) => inner.strip_suffix(" )")?.split(" , ").collect(),
         None => code.split(" / ").collect(),
     };
-    let part = |part: &str| {
-        let bare = ["Path ( ", "pathlib.Path ( ", "str ( "]
+    let evaluate_part = |part: &str| {
+        let unwrapped = ["Path ( ", "pathlib.Path ( ", "str ( "]
             .iter()
             .find_map(|call| part.strip_prefix(call)?.strip_suffix(" )"))
             .unwrap_or(part);
-        let quoted = bare.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
+        let quoted = unwrapped.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
         quoted
             .filter(|text| !text.contains('"'))
             .map(str::to_owned)
-            .or_else(|| constants.get(bare).cloned())
+            .or_else(|| constants.get(unwrapped).cloned())
     };
-    let parts: Option<Vec<String>> = parts.into_iter().map(part).collect();
+
+    let parts: Option<Vec<String>> = parts.into_iter().map(evaluate_part).collect();
     Some(parts?.iter().map(|part| part.trim_end_matches('/')).collect::<Vec<_>>().join("/"))
 }
 
@@ -141,28 +145,30 @@ pub(super) struct PyParameter {
 /// Returns the parameters of `function`, or an empty list if it is not defined.
 pub(super) fn signature(text: &str, function: &str) -> Vec<PyParameter> {
     let tokens = tokens(text);
-    let begins = |window: &[PyToken]| matches!(window, [PyToken::Name(def), PyToken::Name(name), PyToken::Mark('(')] if def == "def" && name == function);
-    let Some(at) = tokens.windows(3).position(begins) else { return Vec::new() };
+    let is_definition = |window: &[PyToken]| matches!(window, [PyToken::Name(def), PyToken::Name(name), PyToken::Mark('(')] if def == "def" && name == function);
+    let Some(index) = tokens.windows(3).position(is_definition) else { return Vec::new() };
+
     let mut parameters = Vec::new();
-    for argument in arguments(&tokens[at + 3..]) {
+    for argument in arguments(&tokens[index + 3..]) {
         let Some(PyToken::Name(name)) = argument.first() else { continue };
-        let equals = outer(&argument, '=').unwrap_or(argument.len());
-        let call = argument.windows(2).enumerate().find_map(|(at, pair)| match pair {
+        let equals_index = find_outside_brackets(&argument, '=').unwrap_or(argument.len());
+        let call = argument.windows(2).enumerate().find_map(|(index, pair)| match pair {
             [PyToken::Name(name), PyToken::Mark('(')] => {
                 let rest: Vec<PyToken> =
-                    argument[at + 2..].iter().map(|token| (*token).clone()).collect();
+                    argument[index + 2..].iter().map(|token| (*token).clone()).collect();
                 Some(call(name, &rest))
             }
             _ => None,
         });
-        let words = argument[1..equals].iter().filter_map(|token| match token {
+        let words = argument[1..equals_index].iter().filter_map(|token| match token {
             PyToken::Name(word) => Some(word.clone()),
             _ => None,
         });
+
         parameters.push(PyParameter {
             name: name.clone(),
             annotation: words.collect(),
-            default: argument.get(equals + 1..).filter(|rest| !rest.is_empty()).map(value),
+            default: argument.get(equals_index + 1..).filter(|rest| !rest.is_empty()).map(value),
             call,
         });
     }
@@ -170,7 +176,7 @@ pub(super) fn signature(text: &str, function: &str) -> Vec<PyParameter> {
 }
 
 /// Returns the position of the first `mark` outside all brackets.
-fn outer(tokens: &[&PyToken], mark: char) -> Option<usize> {
+fn find_outside_brackets(tokens: &[&PyToken], mark: char) -> Option<usize> {
     let mut depth = 0usize;
     tokens.iter().position(|token| {
         match token {
@@ -217,44 +223,46 @@ pub(super) struct ArgvBinding {
 /// Returns the variables that are assigned elements of `sys.argv`.
 pub(super) fn assigned_arguments(text: &str) -> Vec<ArgvBinding> {
     let tokens = tokens(text);
-    let mut found = Vec::new();
-    for at in 1..tokens.len() {
-        let PyToken::Mark('=') = &tokens[at] else { continue };
+    let mut bindings = Vec::new();
+    for equals_index in 1..tokens.len() {
+        let PyToken::Mark('=') = &tokens[equals_index] else { continue };
         // `==` is a comparison, not an assignment.
-        if tokens.get(at + 1) == Some(&PyToken::Mark('=')) || tokens[at - 1] == PyToken::Mark('=') {
+        if tokens.get(equals_index + 1) == Some(&PyToken::Mark('='))
+            || tokens[equals_index - 1] == PyToken::Mark('=')
+        {
             continue;
         }
-        let names = names_before(&tokens[..at]);
-        let value = &tokens[at + 1..];
-        let (first, rest) = match value {
+
+        let names = assignment_targets(&tokens[..equals_index]);
+        let value = &tokens[equals_index + 1..];
+        let first_index = match value {
             [
                 PyToken::Name(argv),
                 PyToken::Mark('['),
                 PyToken::Name(from),
                 PyToken::Mark(':'),
                 ..,
-            ] if is_argv(argv) && !names.is_empty() => {
-                (from.parse::<usize>().unwrap_or(0), &value[..0])
-            }
-            [PyToken::Name(argv), rest @ ..] if is_argv(argv) && names.len() > 1 => (0, &rest[..0]),
-            _ => match (single(value), names.as_slice()) {
+            ] if is_argv(argv) && !names.is_empty() => from.parse::<usize>().unwrap_or(0),
+            [PyToken::Name(argv), ..] if is_argv(argv) && names.len() > 1 => 0,
+            _ => match (parse_argv_element(value), names.as_slice()) {
                 (Some((index, converted, rest)), [name]) => {
-                    let default = default_of(rest);
-                    found.push(ArgvBinding { index, name: name.clone(), converted, default });
+                    let default = parse_else_default(rest);
+                    bindings.push(ArgvBinding { index, name: name.clone(), converted, default });
                     continue;
                 }
                 _ => continue,
             },
         };
-        debug_assert!(rest.is_empty(), "an unpacked list has no defaults");
-        found.extend(names.into_iter().enumerate().map(|(n, name)| ArgvBinding {
-            index: first.saturating_add(n),
+
+        // An unpacked list has no defaults.
+        bindings.extend(names.into_iter().enumerate().map(|(offset, name)| ArgvBinding {
+            index: first_index.saturating_add(offset),
             name,
             converted: None,
             default: None,
         }));
     }
-    found
+    bindings
 }
 
 fn is_argv(name: &str) -> bool {
@@ -262,7 +270,7 @@ fn is_argv(name: &str) -> bool {
 }
 
 /// Returns the assignment targets, such as `a, b`, at the end of `tokens`, from left to right.
-fn names_before(tokens: &[PyToken]) -> Vec<String> {
+fn assignment_targets(tokens: &[PyToken]) -> Vec<String> {
     let mut names = Vec::new();
     let mut rest = tokens;
     while let [before @ .., PyToken::Name(name)] = rest {
@@ -281,7 +289,7 @@ fn names_before(tokens: &[PyToken]) -> Vec<String> {
 
 /// Parses `sys.argv[N]` or `int(sys.argv[N])`. Returns the index, the conversion and the remaining
 /// tokens.
-fn single(tokens: &[PyToken]) -> Option<(usize, Option<String>, &[PyToken])> {
+fn parse_argv_element(tokens: &[PyToken]) -> Option<(usize, Option<String>, &[PyToken])> {
     match tokens {
         [
             PyToken::Name(argv),
@@ -308,15 +316,16 @@ fn single(tokens: &[PyToken]) -> Option<(usize, Option<String>, &[PyToken])> {
 /// Maximum number of tokens between an argument and its default.
 const DEFAULT_TOKENS_MAX: usize = 16;
 
-fn default_of(tokens: &[PyToken]) -> Option<PyValue> {
+fn parse_else_default(tokens: &[PyToken]) -> Option<PyValue> {
     if tokens.first() != Some(&PyToken::Name("if".into())) {
         return None;
     }
-    let at = tokens
+
+    let else_index = tokens
         .iter()
         .take(DEFAULT_TOKENS_MAX)
         .position(|token| *token == PyToken::Name("else".into()))?;
-    let literal = match &tokens[at + 1..] {
+    let literal = match &tokens[else_index + 1..] {
         [
             PyToken::Name(path),
             PyToken::Mark('('),
@@ -327,24 +336,28 @@ fn default_of(tokens: &[PyToken]) -> Option<PyValue> {
         [PyToken::Mark('-'), number @ PyToken::Name(_), ..] => {
             value(&[&PyToken::Mark('-'), number])
         }
-        [one, ..] => value(&[one]),
+        [token, ..] => value(&[token]),
         [] => return None,
     };
     (!matches!(literal, PyValue::Code(_) | PyValue::None)).then_some(literal)
 }
 
 /// Maximum number of tokens in a path expression.
-const RECEIVER_TOKENS_MAX: usize = 12;
+const PATH_TOKENS_MAX: usize = 12;
 
 /// Maximum number of tokens examined in one call's arguments.
 const ARGUMENT_TOKENS_MAX: usize = 400;
 
 fn call(name: &str, tokens: &[PyToken]) -> PyCall {
-    let (positional, keywords) = (Vec::new(), Vec::new());
-    let mut call =
-        PyCall { name: name.to_owned(), assigned: None, receiver: None, positional, keywords };
+    let mut call = PyCall {
+        name: name.to_owned(),
+        assigned: None,
+        receiver: None,
+        positional: Vec::new(),
+        keywords: Vec::new(),
+    };
     for argument in arguments(tokens) {
-        take(&mut call, &argument);
+        add_argument(&mut call, &argument);
     }
     call
 }
@@ -369,7 +382,7 @@ fn arguments(tokens: &[PyToken]) -> Vec<Vec<&PyToken>> {
     arguments
 }
 
-fn take(call: &mut PyCall, argument: &[&PyToken]) {
+fn add_argument(call: &mut PyCall, argument: &[&PyToken]) {
     match argument {
         [] => {}
         [PyToken::Name(key), PyToken::Mark('='), rest @ ..]
@@ -377,14 +390,14 @@ fn take(call: &mut PyCall, argument: &[&PyToken]) {
         {
             call.keywords.push((key.clone(), value(rest)));
         }
-        all => call.positional.push(value(all)),
+        expression => call.positional.push(value(expression)),
     }
 }
 
 fn value(tokens: &[&PyToken]) -> PyValue {
     match tokens {
-        [PyToken::Name(word)] => word_value(word),
-        [PyToken::Mark('-'), PyToken::Name(word)] => match word_value(word) {
+        [PyToken::Name(word)] => parse_word(word),
+        [PyToken::Mark('-'), PyToken::Name(word)] => match parse_word(word) {
             PyValue::Int(number) => PyValue::Int(-number),
             PyValue::Float(number) => PyValue::Float(-number),
             _ => PyValue::Code(format!("-{word}")),
@@ -404,31 +417,34 @@ fn value(tokens: &[&PyToken]) -> PyValue {
         {
             PyValue::Text(text.clone())
         }
-        [PyToken::Mark('[' | '('), inner @ .., PyToken::Mark(']' | ')')] => list(inner),
-        all => PyValue::Code(all.iter().map(|token| shown(token)).collect::<Vec<_>>().join(" ")),
+        [PyToken::Mark('[' | '('), inner @ .., PyToken::Mark(']' | ')')] => parse_list(inner),
+        expression => PyValue::Code(
+            expression.iter().map(|token| token_source(token)).collect::<Vec<_>>().join(" "),
+        ),
     }
 }
 
 /// Parses a flat list. A list with nested brackets is treated as code.
-fn list(inner: &[&PyToken]) -> PyValue {
+fn parse_list(inner: &[&PyToken]) -> PyValue {
     if inner.iter().any(|token| matches!(token, PyToken::Mark('(' | '[' | '{' | ')' | ']' | '}'))) {
         return PyValue::Code("[…]".into());
     }
+
     let items =
         inner.split(|token| matches!(token, PyToken::Mark(','))).filter(|item| !item.is_empty());
-    PyValue::List(items.map(value_of_item).collect())
+    PyValue::List(items.map(parse_list_item).collect())
 }
 
-fn value_of_item(item: &[&PyToken]) -> PyValue {
+fn parse_list_item(item: &[&PyToken]) -> PyValue {
     match item {
         [PyToken::Name(_) | PyToken::Text(_)] | [PyToken::Mark('-'), PyToken::Name(_)] => {
             value(item)
         }
-        all => PyValue::Code(all.iter().map(|token| shown(token)).collect()),
+        expression => PyValue::Code(expression.iter().map(|token| token_source(token)).collect()),
     }
 }
 
-fn shown(token: &PyToken) -> String {
+fn token_source(token: &PyToken) -> String {
     match token {
         PyToken::Name(word) => word.clone(),
         PyToken::Text(text) => format!("{text:?}"),
@@ -436,17 +452,17 @@ fn shown(token: &PyToken) -> String {
     }
 }
 
-fn word_value(word: &str) -> PyValue {
-    let plain = word.replace('_', "");
+fn parse_word(word: &str) -> PyValue {
+    let digits = word.replace('_', "");
     match word {
         "None" => PyValue::None,
         "True" => PyValue::Bool(true),
         "False" => PyValue::Bool(false),
         _ if word.starts_with(|c: char| c.is_ascii_digit() || c == '.') => {
-            if let Ok(number) = plain.parse::<i64>() {
+            if let Ok(number) = digits.parse::<i64>() {
                 return PyValue::Int(number);
             }
-            match plain.parse::<f64>() {
+            match digits.parse::<f64>() {
                 Ok(number) if number.is_finite() => PyValue::Float(number),
                 _ => PyValue::Code(word.to_owned()),
             }

@@ -95,11 +95,16 @@ impl Repository {
             ));
             return;
         }
-        let search = ScriptFinder::new(root, &self.files, &self.environment);
+
+        let finder = ScriptFinder::new(root, &self.files, &self.environment);
         let mut undecided = Vec::new();
-        let mut find = |job| search.find(job).map_err(|why| undecided.push(why)).ok().flatten();
-        let (prepare, train) = (find(ScriptPurpose::Prepare), find(ScriptPurpose::Train));
-        let (eval, serve) = (find(ScriptPurpose::Eval), find(ScriptPurpose::Serve));
+        let mut find =
+            |purpose| finder.find(purpose).map_err(|reason| undecided.push(reason)).ok().flatten();
+        let prepare = find(ScriptPurpose::Prepare);
+        let train = find(ScriptPurpose::Train);
+        let eval = find(ScriptPurpose::Eval);
+        let serve = find(ScriptPurpose::Serve);
+
         (self.prepare, self.train, self.eval, self.serve) = (prepare, train, eval, serve);
         self.undecided = undecided;
         self.find_data(root);
@@ -111,8 +116,9 @@ impl Repository {
         let Some(text) = self.files.has(path).then(|| read_text(root, path)).flatten() else {
             return;
         };
-        let search = ScriptFinder::new(root, &self.files, &self.environment);
-        self.train = Some(Script::read(&search, path, text, String::new(), None, &[], false));
+
+        let finder = ScriptFinder::new(root, &self.files, &self.environment);
+        self.train = Some(Script::read(&finder, path, text, String::new(), None, &[], false));
         self.find_data(root);
     }
 

@@ -23,8 +23,9 @@ pub(super) enum OptionRole {
 pub(super) fn role(option: &ScriptOption, writes_model: bool) -> OptionRole {
     let name = option.name.replace('_', "-");
     let parts: Vec<&str> = name.split('-').collect();
-    let has = |words: &[&str]| parts.iter().any(|part| words.contains(part));
-    let path_like = has(&["dir", "path", "file", "folder", "csv"]);
+    let name_has = |words: &[&str]| parts.iter().any(|part| words.contains(part));
+    let is_path_like = name_has(&["dir", "path", "file", "folder", "csv"]);
+
     match name.as_str() {
         "port" => return OptionRole::Port,
         "host" | "bind" | "address" => return OptionRole::Host,
@@ -33,23 +34,24 @@ pub(super) fn role(option: &ScriptOption, writes_model: bool) -> OptionRole {
     if option.kind != OptionType::Text {
         return OptionRole::Value;
     }
-    if has(OUT) || has(ROWS) {
+
+    if name_has(OUTPUT_WORDS) || name_has(PER_EXAMPLE_WORDS) {
         return OptionRole::Out;
     }
-    if has(&["model", "ckpt", "checkpoint", "weights", "artifact"]) {
+    if name_has(&["model", "ckpt", "checkpoint", "weights", "artifact"]) {
         // For a training script, `--model resnet18` names an architecture, but `--model-dir` is an
         // output path.
-        return match (writes_model, path_like) {
+        return match (writes_model, is_path_like) {
             (true, true) => OptionRole::Out,
             (true, false) => OptionRole::Value,
             (false, _) => OptionRole::Model,
         };
     }
-    if has(&["data", "dataset", "datasets", "input", "inputs", "csv", "datadir", "dataroot"]) {
+    if name_has(&["data", "dataset", "datasets", "input", "inputs", "csv", "datadir", "dataroot"]) {
         // `--dataset mnist` names a data set; a default with a `/` or an extension is a path.
         return OptionRole::Data;
     }
-    if path_like { OptionRole::Path } else { OptionRole::Value }
+    if is_path_like { OptionRole::Path } else { OptionRole::Value }
 }
 
 /// Returns whether an option's name or help says that its value is a path.
@@ -62,19 +64,19 @@ pub(super) fn is_path_option(option: &ScriptOption) -> bool {
 
 /// Returns whether an option's name suggests an output path.
 pub(super) fn is_output_option_name(name: &str) -> bool {
-    name.split(['-', '_']).any(|part| OUT.contains(&part))
+    name.split(['-', '_']).any(|part| OUTPUT_WORDS.contains(&part))
 }
 
 /// Words in the names of output options.
-const OUT: &[&str] = &[
+const OUTPUT_WORDS: &[&str] = &[
     "out", "output", "outputs", "outdir", "outfile", "save", "export", "dest", "results", "metrics",
 ];
 /// Words in option and file names that suggest one row per example.
-const ROWS: &[&str] =
+const PER_EXAMPLE_WORDS: &[&str] =
     &["rows", "row", "predictions", "prediction", "preds", "pred", "samples", "examples"];
 
 /// Returns whether an option or file name suggests one row per example.
 pub(super) fn is_per_example_name(name: &str) -> bool {
     let name = name.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
-    name.split(['-', '_', '.']).any(|part| ROWS.contains(&part))
+    name.split(['-', '_', '.']).any(|part| PER_EXAMPLE_WORDS.contains(&part))
 }

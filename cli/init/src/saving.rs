@@ -36,21 +36,22 @@ pub(crate) fn trainer_output_dir(text: &str) -> Option<String> {
     script.trainer_arguments().and_then(|call| script.first_path(call, "output_dir"))
 }
 
-/// Analyses the script `name`. `given` holds the names and values of the path options that the
+/// Analyses the script `name`. `path_arguments` holds the names and values of the path options that the
 /// stage passes. Returns `None` if the script does not seem to save checkpoints.
 pub(crate) fn checkpoint_advice(
     name: &str,
     text: &str,
-    given: &[(String, String)],
+    path_arguments: &[(String, String)],
 ) -> Option<CheckpointAdvice> {
-    let script = ScriptCalls::read(text, given);
-    let found = script
-        .trainer()
-        .or_else(|| script.lightning(text))
-        .or_else(|| script.accelerate())
-        .or_else(|| script.torch())?;
-    let remedy = found.remedy.replace("DIR", found.folder.as_deref().unwrap_or("DIR"));
-    let gap = match (&found.folder, found.resumes) {
+    let script = ScriptCalls::read(text, path_arguments);
+    let usage = script
+        .trainer_checkpoints()
+        .or_else(|| script.lightning_checkpoints(text))
+        .or_else(|| script.accelerate_checkpoints())
+        .or_else(|| script.torch_checkpoints())?;
+
+    let remedy = usage.remedy.replace("DIR", usage.folder.as_deref().unwrap_or("DIR"));
+    let gap = match (&usage.folder, usage.resumes) {
         (Some(_), true) => None,
         (Some(folder), false) => Some(format!(
             "`{folder}` is restored after an interruption, but {name} does not seem to load from it by \
@@ -61,18 +62,18 @@ pub(crate) fn checkpoint_advice(
              them: save them in a directory DIR, declare `checkpoint: DIR`, and {remedy}"
         )),
     };
-    Some(CheckpointAdvice { folder: found.folder, gap })
+    Some(CheckpointAdvice { folder: usage.folder, gap })
 }
 
 impl ScriptCalls {
-    fn read(text: &str, given: &[(String, String)]) -> Self {
-        let mut seeds = BTreeMap::new();
-        for (name, value) in given {
+    fn read(text: &str, path_arguments: &[(String, String)]) -> Self {
+        let mut initial_paths = BTreeMap::new();
+        for (name, value) in path_arguments {
             for prefix in ["", "args.", "opt.", "opts."] {
-                seeds.insert(format!("{prefix}{}", name.replace('-', "_")), value.clone());
+                initial_paths.insert(format!("{prefix}{}", name.replace('-', "_")), value.clone());
             }
         }
-        Self { calls: calls(text), paths: constants_with(text, seeds) }
+        Self { calls: calls(text), paths: constants_with(text, initial_paths) }
     }
 
     fn call(&self, method: &str) -> Option<&PyCall> {
@@ -91,25 +92,28 @@ impl ScriptCalls {
         self.path(call.keyword(keyword).or(call.positional.first()))
     }
 
-    /// Returns whether the script checks what exists at or under `place`, as it must to resume by
+    /// Returns whether the script checks what exists at or under `location`, as it must to resume by
     /// itself.
-    fn looks_in(&self, place: Option<&str>) -> bool {
-        const LOOKS: [&str; 7] =
+    fn checks_for_checkpoint(&self, location: Option<&str>) -> bool {
+        const EXISTENCE_CHECKS: [&str; 7] =
             ["exists", "isfile", "is_file", "isdir", "is_dir", "glob", "listdir"];
+
         let is_inside =
-            |path: String| place.is_some_and(|place| Path::new(&path).starts_with(place));
-        let mut looks = self.calls.iter().filter(|call| LOOKS.contains(&call.method()));
-        let checks_place = looks.any(|call| {
+            |path: String| location.is_some_and(|location| Path::new(&path).starts_with(location));
+        let mut checks = self.calls.iter().filter(|call| EXISTENCE_CHECKS.contains(&call.method()));
+        let checks_location = checks.any(|call| {
             let variable = call.name.rsplit_once('.').map(|(name, _)| PyValue::Code(name.into()));
             let subjects = [call.positional.first(), call.receiver.as_ref(), variable.as_ref()];
             subjects.into_iter().filter_map(|subject| self.path(subject)).any(is_inside)
         });
-        (checks_place || self.call("get_last_checkpoint").is_some()) && !self.has_resume_option()
+
+        (checks_location || self.call("get_last_checkpoint").is_some()) && !self.has_resume_option()
     }
 
     /// Returns whether resuming depends on an option, which the pipeline does not set.
     fn has_resume_option(&self) -> bool {
-        let options = self.calls.iter().filter(|c| matches!(c.method(), "add_argument" | "option"));
+        let options =
+            self.calls.iter().filter(|call| matches!(call.method(), "add_argument" | "option"));
         options.flat_map(|call| &call.positional).any(|name| {
             matches!(name, PyValue::Text(name) if name.contains("resume") || name.contains("ckpt"))
         })
@@ -120,7 +124,7 @@ impl ScriptCalls {
         let calls = self.calls.iter().filter(|call| call.method() == method);
         calls.filter_map(|call| call.keyword(keyword)).any(|value| match value {
             PyValue::Text(name) => name == "last",
-            PyValue::Code(_) => self.looks_in(folder),
+            PyValue::Code(_) => self.checks_for_checkpoint(folder),
             _ => false,
         })
     }
@@ -132,23 +136,25 @@ impl ScriptCalls {
         })
     }
 
-    fn trainer(&self) -> Option<CheckpointUse> {
+    fn trainer_checkpoints(&self) -> Option<CheckpointUse> {
         let arguments = self.trainer_arguments()?;
-        let is_off = arguments.keyword("save_strategy") == Some(&PyValue::Text("no".into()));
+        let is_disabled = arguments.keyword("save_strategy") == Some(&PyValue::Text("no".into()));
         let folder = self.first_path(arguments, "output_dir");
-        (!is_off).then(|| CheckpointUse {
+        (!is_disabled).then(|| CheckpointUse {
             resumes: self.resumes_with("train", "resume_from_checkpoint", folder.as_deref()),
             folder,
             remedy: "call `trainer.train(resume_from_checkpoint=get_last_checkpoint(\"DIR\"))`",
         })
     }
 
-    fn lightning(&self, text: &str) -> Option<CheckpointUse> {
-        let is_off = self.call("Trainer").and_then(|call| call.keyword("enable_checkpointing"))
-            == Some(&PyValue::Bool(false));
+    fn lightning_checkpoints(&self, text: &str) -> Option<CheckpointUse> {
+        let is_disabled =
+            self.call("Trainer").and_then(|call| call.keyword("enable_checkpointing"))
+                == Some(&PyValue::Bool(false));
         // Without `dirpath`, Lightning picks a new `version_N` directory for each attempt.
         let folder = self.call("ModelCheckpoint").and_then(|call| self.first_path(call, "dirpath"));
-        (text.contains("lightning") && self.call("fit").is_some() && !is_off).then(|| {
+
+        (text.contains("lightning") && self.call("fit").is_some() && !is_disabled).then(|| {
             CheckpointUse {
                 resumes: self.resumes_with("fit", "ckpt_path", folder.as_deref()),
                 folder,
@@ -158,19 +164,21 @@ impl ScriptCalls {
         })
     }
 
-    fn accelerate(&self) -> Option<CheckpointUse> {
+    fn accelerate_checkpoints(&self) -> Option<CheckpointUse> {
         let save = self.call("save_state")?;
-        let automatic = self.call("ProjectConfiguration").filter(|call| {
+        let automatic_naming = self.call("ProjectConfiguration").filter(|call| {
             call.keyword("automatic_checkpoint_naming") == Some(&PyValue::Bool(true))
         });
-        let folder = match automatic {
+        let folder = match automatic_naming {
             Some(call) => {
                 self.first_path(call, "project_dir").map(|dir| format!("{dir}/checkpoints"))
             }
             None => self.first_path(save, "output_dir"),
         };
+
         Some(CheckpointUse {
-            resumes: self.call("load_state").is_some() && self.looks_in(folder.as_deref()),
+            resumes: self.call("load_state").is_some()
+                && self.checks_for_checkpoint(folder.as_deref()),
             folder,
             remedy: "call `accelerator.load_state(…)` if `DIR` is not empty",
         })
@@ -178,23 +186,26 @@ impl ScriptCalls {
 
     /// Recognises `torch.save` in a script that serializes its optimizer. Weights alone are a final
     /// model, not a checkpoint.
-    fn torch(&self) -> Option<CheckpointUse> {
+    fn torch_checkpoints(&self) -> Option<CheckpointUse> {
         let is_optimizer =
             |call: &PyCall| call.method() == "state_dict" && call.name.contains("opt");
-        let saves: Vec<&PyCall> = self.calls.iter().filter(|c| c.name == "torch.save").collect();
+        let saves: Vec<&PyCall> =
+            self.calls.iter().filter(|call| call.name == "torch.save").collect();
         if saves.is_empty() || !self.calls.iter().any(is_optimizer) {
             return None;
         }
+
         let is_weights = |call: &&&PyCall| matches!(call.positional.first(), Some(PyValue::Code(code)) if code.ends_with(".state_dict ( )"));
         let save = saves.iter().find(|call| !is_weights(call))?;
         let file = self.path(save.positional.get(1));
-        let loads = self.calls.iter().any(|call| {
+        let loads_saved_file = self.calls.iter().any(|call| {
             call.name == "torch.load" && file.is_some() && self.first_path(call, "f") == file
         });
+
         let folder = file.as_deref().and_then(|file| Some(file.rsplit_once('/')?.0));
         Some(CheckpointUse {
             folder: folder.map(str::to_owned),
-            resumes: loads && self.looks_in(file.as_deref()),
+            resumes: loads_saved_file && self.checks_for_checkpoint(file.as_deref()),
             remedy: "make the script load the checkpoint in `DIR` if there is one",
         })
     }

@@ -24,9 +24,9 @@ impl ScriptSubcommand {
     pub(super) fn describe_entry_point(text: &str, function: &str) -> Option<Self> {
         let decorators =
             text.split(&format!("\ndef {function}(")).next().filter(|before| *before != text)?;
-        let begin = decorators.rfind("\n\n").unwrap_or(0);
-        let options = match options(&decorators[begin..]) {
-            none if none.is_empty() => top_level_options(text),
+        let start = decorators.rfind("\n\n").unwrap_or(0);
+        let options = match options(&decorators[start..]) {
+            declared if declared.is_empty() => top_level_options(text),
             options => options,
         };
         Some(Self { name: String::new(), function: function.to_owned(), options })
@@ -39,17 +39,22 @@ pub(super) fn subcommands(text: &str) -> Vec<ScriptSubcommand> {
     if !parsers.is_empty() {
         return parsers;
     }
-    let decorated = decorated(text);
+
+    let decorated_commands = decorated_commands(text);
     // The only command of a Typer application is invoked without its name.
-    let alone = decorated.len() < 2 && text.contains("typer");
-    if !decorated.is_empty() && !alone {
-        return decorated;
+    let is_single_typer_command = decorated_commands.len() < 2 && text.contains("typer");
+    if !decorated_commands.is_empty() && !is_single_typer_command {
+        return decorated_commands;
     }
+
     if !text.contains("fire.Fire()") {
         return Vec::new();
     }
     let functions = text.lines().filter_map(|line| line.strip_prefix("def ")?.split('(').next());
-    functions.filter(|name| !name.starts_with('_')).map(|name| called(text, name, name)).collect()
+    functions
+        .filter(|name| !name.starts_with('_'))
+        .map(|name| fire_subcommand(text, name, name))
+        .collect()
 }
 
 /// Returns the options of a script without subcommands: its argparse or click options, or the
@@ -59,13 +64,14 @@ pub(super) fn top_level_options(text: &str) -> Vec<ScriptOption> {
     if !options.is_empty() || !(text.contains("typer") || text.contains("fire.Fire")) {
         return options;
     }
-    if let [only] = decorated(text).as_slice() {
+    if let [only] = decorated_commands(text).as_slice() {
         return only.options.clone();
     }
-    let called = calls(text)
+
+    let entry_call = calls(text)
         .into_iter()
         .find(|call| matches!(call.name.as_str(), "typer.run" | "fire.Fire"));
-    match called.as_ref().and_then(|call| call.positional.first()) {
+    match entry_call.as_ref().and_then(|call| call.positional.first()) {
         Some(PyValue::Code(function)) => signature_options(text, function),
         _ => Vec::new(),
     }
@@ -73,60 +79,69 @@ pub(super) fn top_level_options(text: &str) -> Vec<ScriptOption> {
 
 /// Returns the source of a top-level function, or all of `text` if there is no such function.
 pub(super) fn body<'t>(text: &'t str, function: &str) -> &'t str {
-    let head = format!("def {function}(");
-    let mut begin = None;
-    let mut at = 0;
+    let def_prefix = format!("def {function}(");
+    let mut start = None;
+    let mut offset = 0;
+
     for line in text.split_inclusive('\n') {
-        let outside = !line.trim().is_empty() && !line.starts_with([' ', '\t', ')', '#']);
-        match begin {
-            None if line.trim_start_matches("async ").starts_with(&head) => begin = Some(at),
-            Some(begin) if outside => return &text[begin..at],
+        let is_top_level = !line.trim().is_empty() && !line.starts_with([' ', '\t', ')', '#']);
+        match start {
+            None if line.trim_start_matches("async ").starts_with(&def_prefix) => {
+                start = Some(offset)
+            }
+            Some(start) if is_top_level => return &text[start..offset],
             _ => {}
         }
-        at += line.len();
+        offset += line.len();
     }
-    begin.map_or(text, |begin| &text[begin..])
+    start.map_or(text, |start| &text[start..])
 }
 
 /// Finds argparse subcommands: `p = commands.add_parser("train")` and the arguments added to `p`.
 fn find_argparse_subcommands(text: &str) -> Vec<ScriptSubcommand> {
-    let mut found: Vec<ScriptSubcommand> = Vec::new();
+    let mut commands: Vec<ScriptSubcommand> = Vec::new();
     let mut by_variable: BTreeMap<String, usize> = BTreeMap::new();
     for call in calls(text) {
         let owner = call.name.strip_suffix(".add_argument").and_then(|name| by_variable.get(name));
         match (call.method(), call.positional.first(), owner) {
             ("add_parser", Some(PyValue::Text(name)), _) => {
                 if let Some(variable) = &call.assigned {
-                    by_variable.insert(variable.clone(), found.len());
+                    by_variable.insert(variable.clone(), commands.len());
                 }
                 let function = guess_subcommand_function(text, name);
-                found.push(ScriptSubcommand { name: name.clone(), function, options: Vec::new() });
+                commands.push(ScriptSubcommand {
+                    name: name.clone(),
+                    function,
+                    options: Vec::new(),
+                });
             }
-            (_, _, Some(owner)) => found[*owner].options.extend(parse_argparse_option(&call)),
+            (_, _, Some(owner)) => commands[*owner].options.extend(parse_argparse_option(&call)),
             _ => {}
         }
     }
-    found
+    commands
 }
 
 /// Guesses the function that implements subcommand `name`, by common naming conventions.
 fn guess_subcommand_function(text: &str, name: &str) -> String {
     let name = name.replace('-', "_");
-    let usual = ["", "cmd_", "run_", "do_", "command_"].map(|before| format!("{before}{name}"));
-    let usual = usual.into_iter().chain([format!("{name}_model"), format!("{name}_command")]);
-    let there = |function: &String| text.contains(&format!("def {function}("));
-    usual.into_iter().find(there).unwrap_or(name)
+    let candidates =
+        ["", "cmd_", "run_", "do_", "command_"].map(|prefix| format!("{prefix}{name}"));
+    let candidates =
+        candidates.into_iter().chain([format!("{name}_model"), format!("{name}_command")]);
+    let is_defined = |function: &String| text.contains(&format!("def {function}("));
+    candidates.into_iter().find(is_defined).unwrap_or(name)
 }
 
 /// Finds click and Typer subcommands: functions decorated with `@cli.command()`.
-fn decorated(text: &str) -> Vec<ScriptSubcommand> {
-    let mut found = Vec::new();
+fn decorated_commands(text: &str) -> Vec<ScriptSubcommand> {
+    let mut commands = Vec::new();
     let mut decorators = String::new();
     for line in text.lines() {
         let definition = line.trim_start_matches("async ").strip_prefix("def ");
         match definition.and_then(|rest| rest.split('(').next()) {
             Some(function) => {
-                found.extend(subcommand(text, &decorators, function));
+                commands.extend(subcommand_from_decorators(text, &decorators, function));
                 decorators.clear();
             }
             None if line.starts_with('@') || !decorators.is_empty() => {
@@ -136,35 +151,44 @@ fn decorated(text: &str) -> Vec<ScriptSubcommand> {
             None => {}
         }
     }
-    found
+    commands
 }
 
-fn subcommand(text: &str, decorators: &str, function: &str) -> Option<ScriptSubcommand> {
-    let by = |call: &&PyCall| call.method() == "command" && call.name != "click.command";
+fn subcommand_from_decorators(
+    text: &str,
+    decorators: &str,
+    function: &str,
+) -> Option<ScriptSubcommand> {
+    let is_command_decorator =
+        |call: &&PyCall| call.method() == "command" && call.name != "click.command";
     let calls = calls(decorators);
-    let command = calls.iter().find(by)?;
+    let command = calls.iter().find(is_command_decorator)?;
+
     let name = match command.positional.first().or(command.keyword("name")) {
         Some(PyValue::Text(name)) => name.clone(),
         _ => function.replace('_', "-"),
     };
     let options = match options(decorators) {
-        none if none.is_empty() => signature_options(text, function),
+        declared if declared.is_empty() => signature_options(text, function),
         options => options,
     };
     Some(ScriptSubcommand { name, function: function.to_owned(), options })
 }
 
-fn called(text: &str, name: &str, function: &str) -> ScriptSubcommand {
+fn fire_subcommand(text: &str, name: &str, function: &str) -> ScriptSubcommand {
     let options = signature_options(text, function);
     ScriptSubcommand { name: name.to_owned(), function: function.to_owned(), options }
 }
 
 fn signature_options(text: &str, function: &str) -> Vec<ScriptOption> {
     let is_fire = text.contains("fire.Fire");
-    signature(text, function).iter().filter_map(|parameter| option(parameter, is_fire)).collect()
+    signature(text, function)
+        .iter()
+        .filter_map(|parameter| option_from_parameter(parameter, is_fire))
+        .collect()
 }
 
-fn option(parameter: &PyParameter, is_fire: bool) -> Option<ScriptOption> {
+fn option_from_parameter(parameter: &PyParameter, is_fire: bool) -> Option<ScriptOption> {
     let call = parameter.call.as_ref().filter(|call| call.name.starts_with("typer."));
     // In `x: int = typer.Option(5)` the default is the call's first argument; `...` means no
     // default.
@@ -173,34 +197,39 @@ fn option(parameter: &PyParameter, is_fire: bool) -> Option<ScriptOption> {
         (default, _) => default.clone(),
     };
     let default = default.filter(|default| !matches!(default, PyValue::Code(_) | PyValue::None));
-    let optional = parameter.default.is_some() && (default.is_some() || call.is_none());
-    let has = |word: &str| parameter.annotation.iter().any(|known| known == word);
+    let is_optional = parameter.default.is_some() && (default.is_some() || call.is_none());
+
+    let is_annotated =
+        |word: &str| parameter.annotation.iter().any(|annotation| annotation == word);
     let kind = match &default {
-        _ if has("int") => OptionType::Int,
-        _ if has("float") => OptionType::Float,
-        _ if has("bool") => OptionType::Bool,
+        _ if is_annotated("int") => OptionType::Int,
+        _ if is_annotated("float") => OptionType::Float,
+        _ if is_annotated("bool") => OptionType::Bool,
         Some(PyValue::Int(_)) if parameter.annotation.is_empty() => OptionType::Int,
         Some(PyValue::Float(_)) if parameter.annotation.is_empty() => OptionType::Float,
         Some(PyValue::Bool(_)) => OptionType::Bool,
         _ => OptionType::Text,
     };
+
     // A parameter holds a single value, so multi-valued options are skipped.
-    if has("List")
-        || has("list")
-        || has("Tuple")
-        || has("tuple")
+    if is_annotated("List")
+        || is_annotated("list")
+        || is_annotated("Tuple")
+        || is_annotated("tuple")
         || matches!(default, Some(PyValue::List(_)))
     {
         return None;
     }
+
     let name = parameter.name.trim_matches('_').to_ascii_lowercase();
     Name::new(&name).ok()?;
-    let positional = !is_fire
+
+    let is_positional = !is_fire
         && match call {
             Some(call) => call.method() == "Argument",
             None => parameter.default.is_none(),
         };
-    let flag = match (positional, is_fire) {
+    let flag = match (is_positional, is_fire) {
         (true, _) => String::new(),
         (false, true) => format!("--{}", parameter.name),
         (false, false) => format!("--{}", parameter.name.replace('_', "-")),
@@ -209,16 +238,15 @@ fn option(parameter: &PyParameter, is_fire: bool) -> Option<ScriptOption> {
         Some(PyValue::Text(help)) => help.split_whitespace().collect::<Vec<_>>().join(" "),
         _ => String::new(),
     };
-    let (required, switch) = (!optional, kind == OptionType::Bool && !is_fire);
     Some(ScriptOption {
         flag,
         name,
         kind,
         default,
-        required,
+        required: !is_optional,
         choices: Vec::new(),
         help,
-        switch,
+        switch: kind == OptionType::Bool && !is_fire,
         told: false,
     })
 }

@@ -1,5 +1,10 @@
 //! Tests that generate pipelines for sample repositories.
 
+mod dvc_import;
+mod gaps;
+mod triggers;
+mod wandb;
+
 use std::path::Path;
 use std::process::{Command, Stdio};
 

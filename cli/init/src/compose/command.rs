@@ -12,12 +12,12 @@ use crate::repository::Script;
 #[derive(Debug, Clone)]
 pub(super) struct ScriptCommandLine {
     parts: Vec<String>,
-    by_place: BTreeMap<usize, String>,
+    positional_by_index: BTreeMap<usize, String>,
 }
 
 impl ScriptCommandLine {
     pub(super) fn new(script: &Script) -> Self {
-        Self { parts: vec![script.launch.clone()], by_place: BTreeMap::new() }
+        Self { parts: vec![script.launch.clone()], positional_by_index: BTreeMap::new() }
     }
 
     /// Passes `value` for `option`.
@@ -26,8 +26,9 @@ impl ScriptCommandLine {
             self.parts.push(format!("{} {value}", option.flag));
             return;
         }
-        let place = script.options.iter().position(|known| known.name == option.name);
-        self.by_place.insert(place.unwrap_or(usize::MAX), value.to_owned());
+
+        let index = script.options.iter().position(|declared| declared.name == option.name);
+        self.positional_by_index.insert(index.unwrap_or(usize::MAX), value.to_owned());
     }
 
     /// Sets a switch.
@@ -38,24 +39,27 @@ impl ScriptCommandLine {
     /// Renders the command. Unset positional arguments that precede a set one are filled in with
     /// their default or `""`.
     pub(super) fn text(&self, script: &Script) -> String {
-        let last = self.by_place.keys().next_back().copied();
+        let last_set_index = self.positional_by_index.keys().next_back().copied();
         let mut parts = self.parts.clone();
-        for (place, option) in script.options.iter().enumerate() {
+        for (index, option) in script.options.iter().enumerate() {
             if !option.flag.is_empty() {
                 continue;
             }
-            match (self.by_place.get(&place), &option.default) {
+            match (self.positional_by_index.get(&index), &option.default) {
                 (Some(value), _) => parts.push(value.clone()),
-                (None, Some(default)) if Some(place) < last => parts.push(literal(default)),
-                (None, None) if Some(place) < last => parts.push("\"\"".into()),
+                (None, Some(default)) if Some(index) < last_set_index => {
+                    parts.push(format_default(default))
+                }
+                (None, None) if Some(index) < last_set_index => parts.push("\"\"".into()),
                 (None, _) => {}
             }
         }
+
         parts.join(" ")
     }
 }
 
-fn literal(value: &PyValue) -> String {
+fn format_default(value: &PyValue) -> String {
     match value {
         PyValue::Bool(value) => value.to_string(),
         PyValue::Int(value) => value.to_string(),

@@ -25,22 +25,25 @@ pub(crate) fn compose(
     root: &Path,
 ) -> GeneratedPipeline {
     let mut stages = DvcImporter::new(project, repository, root).stages();
+
     // Each round disables at least one stage. Stages that take inputs from it follow in the next.
     loop {
-        let (pipeline, starts) = render(project, repository, name, &stages);
-        let Err(found) = runyard_pipeline::parse("runyard.yaml", &pipeline.text) else {
+        let (pipeline, stage_offsets) = render(project, repository, name, &stages);
+        let Err(diagnostics) = runyard_pipeline::parse("runyard.yaml", &pipeline.text) else {
             return pipeline;
         };
-        let active = stages.iter().filter(|stage| stage.enabled).count();
-        let errors = || found.iter().filter(|error| error.severity == Severity::Error);
+
+        let enabled_before = stages.iter().filter(|stage| stage.enabled).count();
+        let errors = || diagnostics.iter().filter(|error| error.severity == Severity::Error);
         for error in errors() {
-            let at = error.labels.first().map_or(0, |label| label.span.start);
-            let index = starts.iter().rposition(|start| *start <= at);
+            let offset = error.labels.first().map_or(0, |label| label.span.start);
+            let index = stage_offsets.iter().rposition(|start| *start <= offset);
             if let Some(stage) = index.and_then(|index| stages.get_mut(index)) {
                 stage.disable(&error.message);
             }
         }
-        if stages.iter().filter(|stage| stage.enabled).count() == active {
+
+        if stages.iter().filter(|stage| stage.enabled).count() == enabled_before {
             // The error is in no single stage; for example, the file is too large.
             let reason = errors().next().map_or("", |error| error.message.as_str());
             let problems = vec![format!("dvc.yaml was not imported: {reason}")];
@@ -62,32 +65,35 @@ fn render(
     name: &str,
     stages: &[ImportedStage],
 ) -> (GeneratedPipeline, Vec<usize>) {
-    let enabled = || stages.iter().filter(|stage| stage.enabled);
+    let enabled_stages = || stages.iter().filter(|stage| stage.enabled);
     let mut params: Vec<ScriptOption> = Vec::new();
-    for param in enabled().flat_map(|stage| &stage.params) {
-        if !params.iter().any(|known| known.name == param.name) {
+    for param in enabled_stages().flat_map(|stage| &stage.params) {
+        if !params.iter().any(|added| added.name == param.name) {
             params.push(param.clone());
         }
     }
+
     let mut gaps: Vec<PipelineGap> = project
         .problems
         .iter()
         .take(PROBLEMS_MAX)
         .map(|problem| PipelineGap::new(None, &problem.chars().take(500).collect::<String>()))
         .collect();
-    if let Some(more @ 1..) = project.problems.len().checked_sub(PROBLEMS_MAX) {
+    if let Some(omitted @ 1..) = project.problems.len().checked_sub(PROBLEMS_MAX) {
         gaps.push(PipelineGap::new(
             None,
-            &format!("{more} more stages or files were not imported"),
+            &format!("{omitted} more stages or files were not imported"),
         ));
     }
-    if repository.environment.gpu && enabled().next().is_some() {
+    if repository.environment.gpu && enabled_stages().next().is_some() {
         let message = "DVC does not say which stages need a GPU, and a stage gets none by default: add \
                        `resources: { gpu: 1 }` to those that do";
         gaps.push(PipelineGap::new(None, message));
     }
-    let uploads: BTreeSet<String> = enabled().flat_map(|stage| stage.uploads.clone()).collect();
-    let needs_python = enabled().any(|stage| stage.uses_python);
+
+    let uploads: BTreeSet<String> =
+        enabled_stages().flat_map(|stage| stage.uploads.clone()).collect();
+    let needs_python = enabled_stages().any(|stage| stage.uses_python);
     let header = PipelineHeader {
         repository,
         name,
@@ -97,19 +103,21 @@ fn render(
         has_triggers: true,
     };
     let mut text = header.text(&mut gaps);
-    let mut starts = Vec::new();
+
+    let mut stage_offsets = Vec::new();
     for (index, stage) in stages.iter().enumerate() {
         text.push_str(if index == 0 { "" } else { "\n" });
-        starts.push(text.len());
+        stage_offsets.push(text.len());
         text.push_str(&stage.text());
         gaps.extend(stage.gaps.iter().cloned());
     }
-    if enabled().next().is_none() {
+    if enabled_stages().next().is_none() {
         text.push_str(PLACEHOLDER_STAGE);
     }
-    let files: BTreeSet<&String> =
+
+    let param_files: BTreeSet<&String> =
         project.stages.iter().flat_map(|stage| &stage.file_params).map(|(file, _)| file).collect();
-    let mut notes: Vec<String> = files
+    let mut notes: Vec<String> = param_files
         .into_iter()
         .map(|file| {
             format!(
@@ -119,11 +127,12 @@ fn render(
             )
         })
         .collect();
-    if enabled().next().is_some() {
+    if enabled_stages().next().is_some() {
         notes.push("DVC has no gates or deployments, so none were generated".into());
     }
-    let imported = enabled().map(|stage| stage.name.clone()).collect();
-    (GeneratedPipeline { text, notes, gaps, imported }, starts)
+
+    let imported = enabled_stages().map(|stage| stage.name.clone()).collect();
+    (GeneratedPipeline { text, notes, gaps, imported }, stage_offsets)
 }
 
 /// Maximum number of problems that are listed one by one.

@@ -12,7 +12,6 @@ mod train;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::yaml::command as quoted;
 use super::{PLACEHOLDER_STAGE, yaml};
 use crate::gap::PipelineGap;
 use crate::options::ScriptOption;
@@ -65,10 +64,9 @@ enum ResultsFormat {
 
 impl<'a> PipelineComposer<'a> {
     pub(super) fn new(repository: &'a Repository, name: &'a str, root: &'a Path) -> Self {
-        let (params, text, notes) = (Vec::new(), String::new(), Vec::new());
-        let (model, file, made, rows) = (None, None, Vec::new(), ResultsFormat::Nothing);
         let scripts = repository.scripts().map(|script| script.path.clone()).collect();
         let data: Vec<&str> = repository.data.iter().map(|data| data.path.as_str()).collect();
+
         Self {
             pipeline_gaps: Vec::new(),
             stage_gaps: Vec::new(),
@@ -78,26 +76,30 @@ impl<'a> PipelineComposer<'a> {
             repository,
             name,
             root,
-            params,
+            params: Vec::new(),
             uploads: BTreeSet::new(),
-            text,
-            notes,
-            model,
-            file,
-            made,
-            rows,
+            text: String::new(),
+            notes: Vec::new(),
+            model: None,
+            file: None,
+            made: Vec::new(),
+            rows: ResultsFormat::Nothing,
             commented: false,
         }
     }
+
     pub(super) fn params(&self) -> &[ScriptOption] {
         &self.params
     }
+
     pub(super) fn uploads(&self) -> &BTreeSet<String> {
         &self.uploads
     }
+
     pub(super) fn text(&self) -> String {
         self.text.trim_start_matches('\n').to_owned()
     }
+
     pub(super) fn notes(self) -> Vec<String> {
         self.notes
     }
@@ -106,7 +108,8 @@ impl<'a> PipelineComposer<'a> {
     pub(super) fn all(&mut self) {
         let repository = self.repository;
         repository.undecided.iter().for_each(|message| self.pipeline_gap(message));
-        let Some(train) = &repository.train else { return self.placeholder() };
+        let Some(train) = &repository.train else { return self.write_placeholder() };
+
         if let Some(prepare) = &repository.prepare {
             self.prepare(prepare);
         }
@@ -117,9 +120,10 @@ impl<'a> PipelineComposer<'a> {
                     self.eval(eval);
                     self.gate();
                 }
-                None => self.unfinished(eval),
+                None => self.write_commented_eval(eval),
             }
         }
+
         match (&repository.serve, &self.model) {
             (Some(serve), Some(_)) => self.serve(serve),
             (Some(serve), None) => {
@@ -130,6 +134,7 @@ impl<'a> PipelineComposer<'a> {
             }
             (None, _) => {}
         }
+
         for (folder, files) in &repository.scattered {
             self.pipeline_gap(&format!(
                 "{files} files in {folder} are not used as inputs because git tracks other files there: \
@@ -162,13 +167,14 @@ impl<'a> PipelineComposer<'a> {
         }
     }
 
-    fn placeholder(&mut self) {
+    fn write_placeholder(&mut self) {
         if self.repository.undecided.is_empty() {
             self.pipeline_gap(
                 "no training script was found: there is no train.py, and no command or make target named \
                  `train`; put your command in the stage `todo` and declare its outputs",
             );
         }
+
         self.text.push_str(PLACEHOLDER_STAGE);
         self.line("    # outputs: { model: { path: out, type: model } }");
         if self.repository.notebooks {
@@ -181,12 +187,12 @@ impl<'a> PipelineComposer<'a> {
     /// Writes a `prepare` stage for missing data that `script` generates.
     fn prepare(&mut self, script: &Script) {
         self.stage = "prepare";
-        let written = self.written(script);
+        let written_paths = self.written(script);
         let mut names = BTreeSet::new();
-        for absent in &self.repository.absent {
-            if written.iter().any(|write| is_around(write, &absent.path)) {
-                let name = yaml::allocate_unique_name(&absent.path, &mut names);
-                self.made.push((name, absent.path.clone()));
+        for missing in &self.repository.absent {
+            if written_paths.iter().any(|write| is_around(write, &missing.path)) {
+                let name = yaml::allocate_unique_name(&missing.path, &mut names);
+                self.made.push((name, missing.path.clone()));
             }
         }
         if self.made.is_empty() {
@@ -196,23 +202,28 @@ impl<'a> PipelineComposer<'a> {
             ));
             return;
         }
+
         let folders: BTreeSet<&str> = self
             .made
             .iter()
             .filter_map(|(_, path)| path.rsplit_once('/'))
             .map(|(folder, _)| folder)
             .collect();
-        let make = match folders.is_empty() {
-            true => String::new(),
-            false => format!("mkdir -p {} && ", folders.into_iter().collect::<Vec<_>>().join(" ")),
+        let mkdir_prefix = if folders.is_empty() {
+            String::new()
+        } else {
+            format!("mkdir -p {} && ", folders.into_iter().collect::<Vec<_>>().join(" "))
         };
         let mut line = self.command(script, false);
         for option in script.options.iter().filter(|option| role(option, true) == OptionRole::Out) {
-            if let (Some(PyValue::Text(path)), true) = (&option.default, option.told) {
+            if option.told
+                && let Some(PyValue::Text(path)) = &option.default
+            {
                 line.give(script, option, path);
             }
         }
-        let command = format!("{make}{}", line.text(script));
+        let command = format!("{mkdir_prefix}{}", line.text(script));
+
         let outputs: Vec<String> = self
             .made
             .iter()
@@ -222,18 +233,18 @@ impl<'a> PipelineComposer<'a> {
             "  # Generates the missing data. Runs again only when its code, inputs or parameters change.",
         );
         self.line("  prepare:");
-        self.line(&format!("    run: {}", quoted(&command)));
+        self.line(&format!("    run: {}", yaml::command(&command)));
         // The stage's own outputs must not become its inputs.
-        let made = std::mem::take(&mut self.made);
+        let prepared_outputs = std::mem::take(&mut self.made);
         self.inputs(script);
-        self.made = made;
+        self.made = prepared_outputs;
         self.write_code(script, &command);
         self.line(&format!("    outputs: {{ {} }}\n", outputs.join(", ")));
     }
 
     /// Writes the evaluation and the gate commented out, because they would fail while the model's
     /// location is unknown.
-    fn unfinished(&mut self, script: &Script) {
+    fn write_commented_eval(&mut self, script: &Script) {
         self.stage = "eval";
         self.line("");
         self.gap(
@@ -244,19 +255,20 @@ impl<'a> PipelineComposer<'a> {
                 script.path
             ),
         );
-        let before = self.text.len();
+
+        let block_start = self.text.len();
         self.commented = true;
         self.eval(script);
         self.gate();
         self.commented = false;
-        let block = self.text.split_off(before);
+        let block = self.text.split_off(block_start);
         self.text.push_str(&commented(block.trim_start_matches('\n')));
     }
 }
 
 /// Returns whether the paths are equal or either contains the other.
-fn is_around(one: &str, other: &str) -> bool {
-    within(one, other) || within(other, one)
+fn is_around(a: &str, b: &str) -> bool {
+    within(a, b) || within(b, a)
 }
 
 /// Returns the last component of a path.
@@ -271,9 +283,12 @@ fn is_file(path: &str) -> bool {
 
 /// Comments out `block` so that removing `# ` restores it. Existing comments are unchanged.
 fn commented(block: &str) -> String {
-    let line = |line: &str| match line.trim_start().starts_with('#') || line.is_empty() {
-        true => format!("{line}\n"),
-        false => format!("  # {}\n", line.strip_prefix("  ").unwrap_or(line)),
+    let comment_line = |line: &str| {
+        if line.trim_start().starts_with('#') || line.is_empty() {
+            format!("{line}\n")
+        } else {
+            format!("  # {}\n", line.strip_prefix("  ").unwrap_or(line))
+        }
     };
-    block.lines().map(line).collect()
+    block.lines().map(comment_line).collect()
 }

@@ -14,42 +14,48 @@ pub(super) fn block(
     params: &[ScriptOption],
 ) -> String {
     let mut obstacles = String::new();
-    let missing: BTreeSet<&String> = uploads.iter().chain(&repository.untracked_data).collect();
-    if !missing.is_empty() {
+    let data_outside_git: BTreeSet<&String> =
+        uploads.iter().chain(&repository.untracked_data).collect();
+    if !data_outside_git.is_empty() {
         obstacles.push_str(&format!(
             "# A triggered run sees only what is in git, and this data is not: {}.\n\
              # Commit it (with Git LFS if it is large) or use a `mount:` input.\n",
-            quoted(missing)
+            format_names(data_outside_git)
         ));
     }
-    let required: Vec<_> = params.iter().filter(|p| !yaml::fits(p)).map(|p| &p.name).collect();
-    if !required.is_empty() {
+
+    let required_params: Vec<_> =
+        params.iter().filter(|param| !yaml::fits(param)).map(|param| &param.name).collect();
+    if !required_params.is_empty() {
         obstacles.push_str(&format!(
             "# A triggered run needs a value for {}.\n\
              # Add a default, or set it under each trigger's `params:`.\n",
-            quoted(required)
+            format_names(required_params)
         ));
     }
-    let branch = yaml::text(&literal(repository.default_branch.as_deref().unwrap_or("main")));
-    let (lead, prefix) = match obstacles.is_empty() {
-        true => (String::new(), ""),
-        false => (format!("{obstacles}# Then uncomment these lines.\n"), "# "),
+
+    let branch =
+        yaml::text(&escape_pattern(repository.default_branch.as_deref().unwrap_or("main")));
+    let (explanation, prefix) = if obstacles.is_empty() {
+        (String::new(), "")
+    } else {
+        (format!("{obstacles}# Then uncomment these lines.\n"), "# ")
     };
     format!(
         "\n# What starts a run once the repository is connected with `runyard repos add URL`.\n\
-         {lead}{prefix}triggers:\n{prefix}  push: {{ branches: [{branch}] }}\n\
+         {explanation}{prefix}triggers:\n{prefix}  push: {{ branches: [{branch}] }}\n\
          {prefix}  pull_request: {{}}\n"
     )
 }
 
 /// Formats names for a one-line comment.
-fn quoted<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+fn format_names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let names: Vec<_> =
         names.into_iter().map(|name| format!("`{}`", yaml::comment(name))).collect();
     names.join(", ")
 }
 
 /// Escapes the characters that git allows in a branch name but that are special in a pattern.
-fn literal(branch: &str) -> String {
+fn escape_pattern(branch: &str) -> String {
     branch.replace('!', "\\!").replace('{', "\\{").replace('}', "\\}")
 }

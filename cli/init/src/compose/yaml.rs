@@ -10,15 +10,18 @@ use crate::python::PyValue;
 /// Formats a string as YAML: plain if that is safe, otherwise as a JSON string, which is valid
 /// YAML.
 pub(super) fn text(value: &str) -> String {
-    let first = value.bytes().next().is_some_and(|b| b.is_ascii_alphabetic());
-    let tame = value.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./".contains(&b));
-    let word = matches!(
+    let starts_with_letter = value.bytes().next().is_some_and(|b| b.is_ascii_alphabetic());
+    let has_only_plain_chars =
+        value.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./".contains(&b));
+    let is_keyword = matches!(
         value.to_ascii_lowercase().as_str(),
         "y" | "n" | "yes" | "no" | "true" | "false" | "on" | "off" | "null"
     );
-    match first && tame && !word {
-        true => value.to_owned(),
-        false => serde_json::Value::from(value).to_string(),
+
+    if starts_with_letter && has_only_plain_chars && !is_keyword {
+        value.to_owned()
+    } else {
+        serde_json::Value::from(value).to_string()
     }
 }
 
@@ -38,7 +41,8 @@ pub(super) fn params(options: &[ScriptOption]) -> String {
     if options.is_empty() {
         return String::new();
     }
-    let mut out = "\n# Set them with `runyard run -p NAME=VALUE`; stages see them as $RUNYARD_PARAM_NAME.\nparams:\n".to_owned();
+
+    let mut block = "\n# Set them with `runyard run -p NAME=VALUE`; stages see them as $RUNYARD_PARAM_NAME.\nparams:\n".to_owned();
     for option in options {
         let kind = match option.kind {
             OptionType::Bool => "bool",
@@ -47,11 +51,13 @@ pub(super) fn params(options: &[ScriptOption]) -> String {
             OptionType::Text => "string",
         };
         let mut fields = vec![format!("type: {kind}")];
-        if let Some(default) = option.default.as_ref().and_then(|value| typed(value, option.kind)) {
+        if let Some(default) =
+            option.default.as_ref().and_then(|value| typed_scalar(value, option.kind))
+        {
             fields.push(format!("default: {default}"));
         }
         let choices: Option<Vec<String>> =
-            option.choices.iter().map(|value| typed(value, option.kind)).collect();
+            option.choices.iter().map(|value| typed_scalar(value, option.kind)).collect();
         if let Some(choices) = choices.filter(|choices| !choices.is_empty()) {
             fields.push(format!("choices: [{}]", choices.join(", ")));
         }
@@ -60,18 +66,23 @@ pub(super) fn params(options: &[ScriptOption]) -> String {
             let help = option.help.split(" (default").next().unwrap_or_default();
             fields.push(format!("help: {}", serde_json::Value::from(help.replace("%%", "%"))));
         }
-        let must = match &option.default {
+
+        let required_comment = match &option.default {
             None => format!("   # required: runyard run -p {}=…", option.name),
             Some(_) => String::new(),
         };
-        out.push_str(&format!("  {}: {{ {} }}{must}\n", text(&option.name), fields.join(", ")));
+        block.push_str(&format!(
+            "  {}: {{ {} }}{required_comment}\n",
+            text(&option.name),
+            fields.join(", ")
+        ));
     }
-    out
+    block
 }
 
 /// Formats a value as the parameter's type. An int is accepted as a float, and any scalar as a
 /// string.
-fn typed(value: &PyValue, kind: OptionType) -> Option<String> {
+fn typed_scalar(value: &PyValue, kind: OptionType) -> Option<String> {
     match (kind, value) {
         (OptionType::Int, PyValue::Int(_)) | (OptionType::Bool, PyValue::Bool(_)) => scalar(value),
         (OptionType::Float, PyValue::Int(number)) => Some(format!("{number}.0")),
@@ -86,13 +97,13 @@ fn typed(value: &PyValue, kind: OptionType) -> Option<String> {
 
 /// Returns whether the option has a default of its own type, which a parameter can then use.
 pub(super) fn fits(option: &ScriptOption) -> bool {
-    option.default.as_ref().is_some_and(|value| typed(value, option.kind).is_some())
+    option.default.as_ref().is_some_and(|value| typed_scalar(value, option.kind).is_some())
 }
 
 /// Derives a valid name from a path's last component.
 pub(super) fn name(path: &str) -> String {
-    let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
-    identifier(last.split('.').next().unwrap_or_default(), "data")
+    let file_name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    identifier(file_name.split('.').next().unwrap_or_default(), "data")
 }
 
 /// Maximum length of a derived name, which leaves room for a number.
@@ -100,41 +111,39 @@ const NAME_CHARS_MAX: usize = 56;
 
 /// Derives a valid name from `text`, or returns `fallback` if it has no letter or digit.
 pub(super) fn identifier(text: &str, fallback: &str) -> String {
-    let tame = |c: char| match c {
+    let sanitize = |c: char| match c {
         '_' | '.' => c,
         c if c.is_ascii_alphanumeric() => c.to_ascii_lowercase(),
         _ => '-',
     };
-    let name: String = text.chars().map(tame).take(NAME_CHARS_MAX).collect();
+    let name: String = text.chars().map(sanitize).take(NAME_CHARS_MAX).collect();
     let name = name.trim_matches(['-', '_', '.']);
     if name.is_empty() { fallback } else { name }.to_owned()
 }
 
-/// Returns `name`, with a number if `taken` has a name with the same environment variable, and
-/// records the result in `taken`.
-pub(super) fn unique(name: &str, taken: &mut BTreeSet<String>) -> String {
+/// Returns `name`, with a number if `taken_names` has a name with the same environment variable, and
+/// records the result in `taken_names`.
+pub(super) fn unique(name: &str, taken_names: &mut BTreeSet<String>) -> String {
     let numbered = (2..).map(|number| format!("{name}-{number}"));
     let mut names = std::iter::once(name.to_owned()).chain(numbered);
-    names.find(|name| taken.insert(variable_suffix(name))).unwrap_or_default()
+    names.find(|name| taken_names.insert(variable_suffix(name))).unwrap_or_default()
 }
 
 /// Derives a `unique` name from a path.
-pub(super) fn allocate_unique_name(path: &str, taken: &mut BTreeSet<String>) -> String {
-    unique(&name(path), taken)
+pub(super) fn allocate_unique_name(path: &str, taken_names: &mut BTreeSet<String>) -> String {
+    unique(&name(path), taken_names)
 }
 
 /// Formats a command as a YAML string: plain if possible, otherwise double-quoted.
 pub(super) fn command(command: &str) -> String {
-    let plain = command.starts_with(|c: char| c.is_ascii_alphabetic())
+    let is_plain = command.starts_with(|c: char| c.is_ascii_alphabetic())
         && command.contains(' ')
         && !command.ends_with([' ', ':'])
         && !command.contains(": ")
         && !command.contains(" #")
         && !command.contains(|c: char| c.is_control() || "'{}".contains(c));
-    match plain {
-        true => command.to_owned(),
-        false => serde_json::Value::from(command).to_string(),
-    }
+
+    if is_plain { command.to_owned() } else { serde_json::Value::from(command).to_string() }
 }
 
 /// Formats `code:`, with a reminder that the list must stay complete.

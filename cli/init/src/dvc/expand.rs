@@ -15,38 +15,40 @@ const AXES_MAX: usize = 64;
 type Iteration = (String, bool, DvcValue);
 
 /// Reads the stages of one definition in the `dvc.yaml` in `folder`. Fails if there are more than
-/// `room`.
+/// `max_stages`.
 pub(super) fn stages(
     name: &str,
     definition: &DvcValue,
     folder: &str,
     scope: &VariableScope<'_>,
-    room: usize,
+    max_stages: usize,
 ) -> Result<Vec<DvcStage>, String> {
     let too_many = || format!("the pipeline would have more than {STAGES_MAX} stages");
     let mut loop_items = LoopItems { scope, keys: Vec::new(), size: 0 };
     let (body, iterations): (&DvcValue, Vec<Iteration>) =
         match (definition.get("foreach"), definition.get("matrix")) {
-            (None, None) if room == 0 => return Err(too_many()),
+            (None, None) if max_stages == 0 => return Err(too_many()),
             (None, None) => return Ok(vec![DvcStage::read(name, definition, folder, scope)?]),
             (Some(items), _) => {
                 let body = definition.get("do").ok_or("`foreach` needs `do`")?;
-                (body, foreach(loop_items.resolve(items)?)?)
+                (body, foreach_iterations(loop_items.resolve(items)?)?)
             }
-            (None, Some(axes)) => {
-                (definition, matrix(&loop_items.resolve(axes)?, room)?.ok_or_else(too_many)?)
-            }
+            (None, Some(axes)) => (
+                definition,
+                matrix_iterations(&loop_items.resolve(axes)?, max_stages)?.ok_or_else(too_many)?,
+            ),
         };
-    if iterations.len() > room {
+    if iterations.len() > max_stages {
         return Err(too_many());
     }
-    let read = |(key, has_key, item): Iteration| {
+
+    let read_iteration = |(key, has_key, item): Iteration| {
         let scope = scope.with_item(has_key.then_some(key.as_str()), item);
         let mut stage = DvcStage::read(&format!("{name}@{key}"), body, folder, &scope)?;
         stage.fixed_keys.extend(loop_items.keys.iter().cloned());
         Ok(stage)
     };
-    iterations.into_iter().map(read).collect()
+    iterations.into_iter().map(read_iteration).collect()
 }
 
 /// Resolves the templates in a loop's items, and records the keys that they use.
@@ -83,18 +85,19 @@ impl LoopItems<'_, '_> {
                 }
                 DvcValue::Map(resolved)
             }
-            other => other.clone(),
+            scalar => scalar.clone(),
         };
+
         self.size +=
             if matches!(value, DvcValue::List(_) | DvcValue::Map(_)) { 1 } else { resolved.size() };
-        match self.size > ITEMS_SIZE_MAX {
-            true => Err("the items of its loop are larger than 64 KiB".into()),
-            false => Ok(resolved),
+        if self.size > ITEMS_SIZE_MAX {
+            return Err("the items of its loop are larger than 64 KiB".into());
         }
+        Ok(resolved)
     }
 }
 
-fn foreach(items: DvcValue) -> Result<Vec<Iteration>, String> {
+fn foreach_iterations(items: DvcValue) -> Result<Vec<Iteration>, String> {
     match items {
         DvcValue::Map(entries) => {
             Ok(entries.into_iter().map(|(key, item)| (key, true, item)).collect())
@@ -108,18 +111,20 @@ fn foreach(items: DvcValue) -> Result<Vec<Iteration>, String> {
     }
 }
 
-/// Returns the combinations of the axes, or `None` if there are more than `room`.
-fn matrix(axes: &DvcValue, room: usize) -> Result<Option<Vec<Iteration>>, String> {
+/// Returns the combinations of the axes, or `None` if there are more than `max_stages`.
+fn matrix_iterations(axes: &DvcValue, max_stages: usize) -> Result<Option<Vec<Iteration>>, String> {
     let mut points = vec![(Vec::<String>::new(), Vec::<(String, DvcValue)>::new())];
     let axes = axes.as_map("`matrix`")?;
     if axes.len() > AXES_MAX {
         return Err(format!("`matrix` has more than {AXES_MAX} axes"));
     }
+
     for (axis, values) in axes {
         let values = values.as_list(&format!("the axis `{axis}`"))?;
-        if points.len().saturating_mul(values.len()) > room {
+        if points.len().saturating_mul(values.len()) > max_stages {
             return Ok(None);
         }
+
         let mut extended = Vec::new();
         for point in &points {
             for (index, value) in values.iter().enumerate() {
@@ -131,6 +136,7 @@ fn matrix(axes: &DvcValue, room: usize) -> Result<Option<Vec<Iteration>>, String
         }
         points = extended;
     }
+
     let points = points.into_iter();
     Ok(Some(points.map(|(names, item)| (names.join("-"), true, DvcValue::Map(item))).collect()))
 }

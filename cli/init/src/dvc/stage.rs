@@ -57,18 +57,21 @@ impl DvcStage {
         if let Some((key, _)) = entries.iter().find(|(key, _)| !KEYS.contains(&key.as_str())) {
             return Err(format!("`{key}` is not a key of a stage"));
         }
+
         let mut stage = Self { name: name.to_owned(), ..Self::default() };
         let wdir = match definition.field("wdir") {
             DvcValue::Null => String::new(),
-            wdir => stage.fixed_text(scope, wdir, "wdir")?,
+            wdir => stage.interpolate_fixed(scope, wdir, "wdir")?,
         };
         stage.folder = resolve(folder, &wdir)
             .ok_or_else(|| format!("its `wdir`, `{wdir}`, is outside the repository"))?;
+
         let mut scope = scope.clone();
         scope.load_vars(&stage.folder, definition.field("vars"), false)?;
         stage.read_commands(&scope, definition)?;
-        for entry in list(definition, "deps")? {
-            let path = stage.fixed_text(&scope, entry, "deps")?;
+
+        for entry in list_field(definition, "deps")? {
+            let path = stage.interpolate_fixed(&scope, entry, "deps")?;
             match resolve(&stage.folder, &path) {
                 Some(path) => stage.dependencies.push(path),
                 None => stage.untranslated.push(format!(
@@ -78,14 +81,15 @@ impl DvcStage {
             }
         }
         for key in ["outs", "metrics", "plots"] {
-            for entry in list(definition, key)? {
+            for entry in list_field(definition, key)? {
                 stage.read_output(&scope, entry, key)?;
             }
         }
-        for entry in list(definition, "params")? {
+        for entry in list_field(definition, "params")? {
             stage.read_param(&scope, entry)?;
         }
-        if stage.flag(&scope, definition.field("frozen"), "frozen")? {
+
+        if stage.read_bool(&scope, definition.field("frozen"), "frozen")? {
             stage.untranslated.push(
                 "the stage is frozen in DVC, but Runyard runs it: to keep its outputs, delete it and \
                  declare them as `file:` inputs of the later stages"
@@ -94,8 +98,9 @@ impl DvcStage {
         }
         // DVC always runs a stage that has neither dependencies nor outputs.
         stage.always_changed = stage.dependencies.is_empty() && stage.outputs.is_empty()
-            || stage.flag(&scope, definition.field("always_changed"), "always_changed")?;
-        stage.description = definition.field("desc").scalar().and_then(|d| scope.text(&d).ok());
+            || stage.read_bool(&scope, definition.field("always_changed"), "always_changed")?;
+        stage.description =
+            definition.field("desc").scalar().and_then(|description| scope.text(&description).ok());
         Ok(stage)
     }
 
@@ -105,9 +110,10 @@ impl DvcStage {
         definition: &DvcValue,
     ) -> Result<(), String> {
         let commands = match definition.field("cmd") {
-            DvcValue::List(_) => list(definition, "cmd")?,
-            one => std::slice::from_ref(one),
+            DvcValue::List(_) => list_field(definition, "cmd")?,
+            single_command => std::slice::from_ref(single_command),
         };
+
         let mut bytes = 0;
         for command in commands {
             let text = command.scalar().ok_or("`cmd` must be a string or a list of strings")?;
@@ -123,6 +129,7 @@ impl DvcStage {
                 self.commands.push(parts);
             }
         }
+
         if self.commands.is_empty() { Err("`cmd` is empty".into()) } else { Ok(()) }
     }
 
@@ -139,9 +146,10 @@ impl DvcStage {
                 .collect(),
             path => vec![(path.clone(), &DvcValue::Null)],
         };
+
         for (path, options) in outputs {
-            let path = self.fixed_text(scope, &path, key)?;
-            if self.flag(scope, options.field("persist"), "persist")? {
+            let path = self.interpolate_fixed(scope, &path, key)?;
+            if self.read_bool(scope, options.field("persist"), "persist")? {
                 self.untranslated.push(format!(
                     "DVC keeps `{path}` between runs, but a stage starts without its earlier outputs: to \
                      resume after an interruption, declare `checkpoint:`"
@@ -160,30 +168,34 @@ impl DvcStage {
     }
 
     fn read_param(&mut self, scope: &VariableScope<'_>, entry: &DvcValue) -> Result<(), String> {
-        let mut found = Vec::new();
+        let mut file_keys = Vec::new();
         match entry {
             DvcValue::Map(files) => {
                 for (file, keys) in files {
-                    let file = self.fixed_text(scope, &DvcValue::Text(file.clone()), "params")?;
+                    let file =
+                        self.interpolate_fixed(scope, &DvcValue::Text(file.clone()), "params")?;
                     let keys = keys.as_list("the keys of a file in `params`")?;
                     if keys.is_empty() {
-                        found.push((file.clone(), String::new()));
+                        file_keys.push((file.clone(), String::new()));
                     }
                     for key in keys {
-                        found.push((file.clone(), self.fixed_text(scope, key, "params")?));
+                        file_keys
+                            .push((file.clone(), self.interpolate_fixed(scope, key, "params")?));
                     }
                 }
             }
-            key => found.push(("params.yaml".to_owned(), self.fixed_text(scope, key, "params")?)),
+            key => file_keys
+                .push(("params.yaml".to_owned(), self.interpolate_fixed(scope, key, "params")?)),
         }
-        for (file, key) in found {
-            let outside = || format!("`{file}` in `params` is outside the repository");
-            self.file_params.push((resolve(&self.folder, &file).ok_or_else(outside)?, key));
+
+        for (file, key) in file_keys {
+            let outside_error = || format!("`{file}` in `params` is outside the repository");
+            self.file_params.push((resolve(&self.folder, &file).ok_or_else(outside_error)?, key));
         }
         Ok(())
     }
 
-    fn flag(
+    fn read_bool(
         &mut self,
         scope: &VariableScope<'_>,
         value: &DvcValue,
@@ -192,12 +204,12 @@ impl DvcStage {
         if *value == DvcValue::Null {
             return Ok(false);
         }
-        let text = self.fixed_text(scope, value, key)?;
+        let text = self.interpolate_fixed(scope, value, key)?;
         text.parse().map_err(|_| format!("`{key}` must be true or false, not `{text}`"))
     }
 
     /// Interpolates a value of `key`, and records its variables as fixed.
-    fn fixed_text(
+    fn interpolate_fixed(
         &mut self,
         scope: &VariableScope<'_>,
         value: &DvcValue,
@@ -215,18 +227,19 @@ impl DvcStage {
                 CommandPart::Text(_) => {}
             }
         }
+
         let text: String = parts.iter().map(CommandPart::literal).collect();
-        match text.len() > PATH_BYTES_MAX {
-            true => Err(format!("a value of `{key}` is longer than {PATH_BYTES_MAX} bytes")),
-            false => Ok(text),
+        if text.len() > PATH_BYTES_MAX {
+            return Err(format!("a value of `{key}` is longer than {PATH_BYTES_MAX} bytes"));
         }
+        Ok(text)
     }
 }
 
-fn list<'v>(definition: &'v DvcValue, key: &str) -> Result<&'v [DvcValue], String> {
+fn list_field<'v>(definition: &'v DvcValue, key: &str) -> Result<&'v [DvcValue], String> {
     let entries = definition.field(key).as_list(&format!("`{key}`"))?;
-    match entries.len() > ENTRIES_MAX {
-        true => Err(format!("`{key}` has more than {ENTRIES_MAX} entries")),
-        false => Ok(entries),
+    if entries.len() > ENTRIES_MAX {
+        return Err(format!("`{key}` has more than {ENTRIES_MAX} entries"));
     }
+    Ok(entries)
 }

@@ -45,15 +45,19 @@ impl CommandPart {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FlagStyle {
     /// Whether false becomes `--no-NAME` instead of nothing.
-    negates: bool,
+    negates_false: bool,
     /// Whether a list repeats the flag for each element.
-    repeats: bool,
+    repeats_for_lists: bool,
 }
 
 impl FlagStyle {
     pub(super) fn from_config(text: &str) -> Self {
-        let has = |setting: &str| text.lines().any(|line| line.replace([' ', '\t'], "") == setting);
-        Self { negates: has("bool=boolean_optional"), repeats: has("list=append") }
+        let has_setting =
+            |setting: &str| text.lines().any(|line| line.replace([' ', '\t'], "") == setting);
+        Self {
+            negates_false: has_setting("bool=boolean_optional"),
+            repeats_for_lists: has_setting("list=append"),
+        }
     }
 }
 
@@ -90,8 +94,9 @@ impl<'a> VariableScope<'a> {
     /// Adds a file's variables: all, or those under the comma-separated top-level `keys`.
     pub(super) fn load_file(&mut self, path: &str, keys: Option<&str>) -> Result<(), String> {
         let document = value::load(self.root, path)?;
-        let wanted = |name: &str| keys.is_none_or(|keys| keys.split(',').any(|k| k.trim() == name));
-        let entries = document.as_map(path)?.iter().filter(|(name, _)| wanted(name));
+        let is_selected =
+            |name: &str| keys.is_none_or(|keys| keys.split(',').any(|key| key.trim() == name));
+        let entries = document.as_map(path)?.iter().filter(|(name, _)| is_selected(name));
         let values = Rc::new(DvcValue::Map(entries.cloned().collect()));
         self.sources.push(VariableSource { values, file: Some(path.to_owned()), shared: true });
         Ok(())
@@ -108,12 +113,14 @@ impl<'a> VariableScope<'a> {
         if vars.len() > VARS_MAX {
             return Err(format!("`vars` has more than {VARS_MAX} entries"));
         }
+
         for entry in vars {
             if let DvcValue::Text(text) = entry {
-                let (file, keys) =
-                    text.split_once(':').map_or((text.as_str(), None), |(f, k)| (f, Some(k)));
-                let outside = || format!("`{text}` in `vars` is outside the repository");
-                self.load_file(&resolve(folder, file).ok_or_else(outside)?, keys)?;
+                let (file, keys) = text
+                    .split_once(':')
+                    .map_or((text.as_str(), None), |(file, keys)| (file, Some(keys)));
+                let outside_error = || format!("`{text}` in `vars` is outside the repository");
+                self.load_file(&resolve(folder, file).ok_or_else(outside_error)?, keys)?;
             } else {
                 entry.as_map("an entry of `vars`")?;
                 self.sources.push(VariableSource {
@@ -134,11 +141,12 @@ impl<'a> VariableScope<'a> {
         if let Some(value) = find(&self.iteration) {
             return Ok(variable(value, None, false));
         }
-        let mut found: Option<DvcVariable> = None;
+
+        let mut merged: Option<DvcVariable> = None;
         for source in &self.sources {
             let Some(value) = find(&source.values) else { continue };
-            match &mut found {
-                None => found = Some(variable(value, source.file.clone(), source.shared)),
+            match &mut merged {
+                None => merged = Some(variable(value, source.file.clone(), source.shared)),
                 Some(first) if first.file.is_some() && first.file == source.file => {}
                 Some(first) => {
                     merge(&mut first.value, value)
@@ -147,29 +155,34 @@ impl<'a> VariableScope<'a> {
                 }
             }
         }
-        found.ok_or_else(|| format!("`${{{key}}}` is not defined in params.yaml or `vars`"))
+        merged.ok_or_else(|| format!("`${{{key}}}` is not defined in params.yaml or `vars`"))
     }
 
     /// Splits a template into text and variables. In a command, a map becomes flags.
     pub(super) fn parts(&self, text: &str, is_command: bool) -> Result<Vec<CommandPart>, String> {
-        let (mut parts, mut rest, mut bytes) = (Vec::new(), text, text.len());
+        let mut parts = Vec::new();
+        let mut rest = text;
+        let mut bytes = text.len();
         while let Some((before, after)) = rest.split_once("${") {
             if let Some(before) = before.strip_suffix('\\') {
                 parts.push(CommandPart::Text(format!("{before}${{")));
                 rest = after;
                 continue;
             }
+
             let Some((expression, after)) = after.split_once('}') else { break };
             parts.push(CommandPart::Text(before.to_owned()));
-            let (variable, first) = (self.lookup(&dotted(expression))?, parts.len());
+            let variable = self.lookup(&dotted_key(expression))?;
+            let first_new_part = parts.len();
             bytes += variable.value.size();
             if bytes > TEXT_BYTES_MAX {
                 break;
             }
+
             match &variable.value {
                 DvcValue::Map(_) if is_command => {
-                    self.flags(&variable, "", &mut parts)?;
-                    if let Some(CommandPart::Text(flag)) = parts.get_mut(first) {
+                    self.push_flags(&variable, "", &mut parts)?;
+                    if let Some(CommandPart::Text(flag)) = parts.get_mut(first_new_part) {
                         *flag = flag.trim_start().to_owned();
                     }
                 }
@@ -180,6 +193,7 @@ impl<'a> VariableScope<'a> {
             }
             rest = after;
         }
+
         if bytes > TEXT_BYTES_MAX {
             return Err("a value is longer than 64 KiB after interpolation".into());
         }
@@ -188,47 +202,52 @@ impl<'a> VariableScope<'a> {
     }
 
     /// Appends ` --name VALUE` for each scalar in `variable`, whose flag is `name`.
-    fn flags(
+    fn push_flags(
         &self,
         variable: &DvcVariable,
         name: &str,
         parts: &mut Vec<CommandPart>,
     ) -> Result<(), String> {
-        let word = |value: &DvcValue| match value {
+        let shell_word = |value: &DvcValue| match value {
             DvcValue::Bool(value) => Some(if *value { "True" } else { "False" }.to_owned()),
             DvcValue::Text(text) if text.is_empty() => Some("''".to_owned()),
             value => Some(quote_path_for_shell(&value.printed()?).into_owned()),
         };
-        let mut text = |text: String| parts.push(CommandPart::Text(text));
+        let mut push_text = |text: String| parts.push(CommandPart::Text(text));
+
         match &variable.value {
             DvcValue::Map(entries) => {
                 for (key, value) in entries {
-                    let inner = DvcVariable {
+                    let child = DvcVariable {
                         key: format!("{}.{key}", variable.key),
                         file: variable.file.clone(),
                         shared: variable.shared,
                         value: value.clone(),
                     };
-                    self.flags(&inner, format!("{name}.{key}").trim_start_matches('.'), parts)?;
+                    self.push_flags(
+                        &child,
+                        format!("{name}.{key}").trim_start_matches('.'),
+                        parts,
+                    )?;
                 }
             }
-            DvcValue::Bool(true) => text(format!(" --{name}")),
-            DvcValue::Bool(false) if self.style.negates => text(format!(" --no-{name}")),
+            DvcValue::Bool(true) => push_text(format!(" --{name}")),
+            DvcValue::Bool(false) if self.style.negates_false => push_text(format!(" --no-{name}")),
             DvcValue::Bool(false) => {}
             DvcValue::List(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    if index == 0 || self.style.repeats {
-                        text(format!(" --{name}"));
+                    if index == 0 || self.style.repeats_for_lists {
+                        push_text(format!(" --{name}"));
                     }
-                    let nested = || format!("`{}` is a nested list", variable.key);
-                    text(format!(" {}", word(item).ok_or_else(nested)?));
+                    let nested_list_error = || format!("`{}` is a nested list", variable.key);
+                    push_text(format!(" {}", shell_word(item).ok_or_else(nested_list_error)?));
                 }
             }
-            value if word(value) == value.printed() => {
-                text(format!(" --{name} "));
+            value if shell_word(value) == value.printed() => {
+                push_text(format!(" --{name} "));
                 parts.push(CommandPart::Variable(variable.clone()));
             }
-            value => text(format!(" --{name} {}", word(value).unwrap_or_default())),
+            value => push_text(format!(" --{name} {}", shell_word(value).unwrap_or_default())),
         }
         Ok(())
     }
@@ -240,14 +259,14 @@ impl<'a> VariableScope<'a> {
 
     /// Returns the value of a string that is exactly one `${…}`, which may be a list or a map.
     pub(super) fn whole(&self, text: &str) -> Option<Result<DvcVariable, String>> {
-        let inner =
+        let expression =
             text.strip_prefix("${")?.strip_suffix('}').filter(|text| !text.contains('}'))?;
-        Some(self.lookup(&dotted(inner)))
+        Some(self.lookup(&dotted_key(expression)))
     }
 }
 
 /// Converts `a.b[0]` to `a.b.0`.
-fn dotted(expression: &str) -> String {
+fn dotted_key(expression: &str) -> String {
     expression.trim().replace('[', ".").replace(']', "")
 }
 

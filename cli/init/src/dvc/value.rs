@@ -34,15 +34,18 @@ fn parse(root: &Path, path: &str) -> Result<DvcValue, String> {
     if path.ends_with(".py") {
         return Err("parameters in Python files are not supported".into());
     }
-    let full = root.join(path);
-    let metadata = full.metadata().map_err(|error| error.kind().to_string())?;
+
+    let full_path = root.join(path);
+    let metadata = full_path.metadata().map_err(|error| error.kind().to_string())?;
     if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
         return Err("it is not a file of at most 1 MiB".into());
     }
-    let bytes = fs_err::read(&full).map_err(|error| error.kind().to_string())?;
+
+    let bytes = fs_err::read(&full_path).map_err(|error| error.kind().to_string())?;
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or("it is not UTF-8 text; save it as UTF-8")?;
     let text = text.trim_start_matches('\u{feff}');
+
     if path.ends_with(".toml") {
         return toml::from_str(text).map_err(|error| error.message().to_owned());
     }
@@ -65,7 +68,9 @@ impl DvcValue {
     /// Returns a map's value for `key`, or a list's element at that index.
     pub(super) fn get(&self, key: &str) -> Option<&Self> {
         match self {
-            Self::Map(entries) => entries.iter().find(|(name, _)| name == key).map(|(_, v)| v),
+            Self::Map(entries) => {
+                entries.iter().find(|(name, _)| name == key).map(|(_, value)| value)
+            }
             Self::List(items) => items.get(key.parse::<usize>().ok()?),
             _ => None,
         }
@@ -76,21 +81,21 @@ impl DvcValue {
         self.get(key).unwrap_or(&Self::Null)
     }
 
-    /// Returns a map's entries; `Null` has none. `what` names the value in the error.
-    pub(super) fn as_map(&self, what: &str) -> Result<&[(String, Self)], String> {
+    /// Returns a map's entries; `Null` has none. `label` names the value in the error.
+    pub(super) fn as_map(&self, label: &str) -> Result<&[(String, Self)], String> {
         match self {
             Self::Null => Ok(&[]),
             Self::Map(entries) => Ok(entries),
-            _ => Err(format!("{what} must be a map")),
+            _ => Err(format!("{label} must be a map")),
         }
     }
 
-    /// Returns a list's elements; `Null` has none. `what` names the value in the error.
-    pub(super) fn as_list(&self, what: &str) -> Result<&[Self], String> {
+    /// Returns a list's elements; `Null` has none. `label` names the value in the error.
+    pub(super) fn as_list(&self, label: &str) -> Result<&[Self], String> {
         match self {
             Self::Null => Ok(&[]),
             Self::List(items) => Ok(items),
-            _ => Err(format!("{what} must be a list")),
+            _ => Err(format!("{label} must be a list")),
         }
     }
 

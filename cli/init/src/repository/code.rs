@@ -62,53 +62,62 @@ pub(crate) struct CodeIndex {
     /// Whether each file may be used by any stage.
     files: BTreeMap<String, bool>,
     /// The scripts that only their own stages use.
-    standalone: BTreeSet<String>,
+    standalone_scripts: BTreeSet<String>,
 }
 
 impl CodeIndex {
-    /// Indexes the snapshot. `scripts` are the scripts of all stages. `provided` are the paths that
+    /// Indexes the snapshot. `scripts` are the scripts of all stages. `input_paths` are the paths that
     /// stages get only as inputs.
     pub(crate) fn new(
         root: &Path,
         files: &RepositoryFiles,
         scripts: &BTreeSet<String>,
-        provided: &[&str],
+        input_paths: &[&str],
     ) -> Self {
         let Some(references) = References::read(root, files) else { return Self::default() };
-        let standalone: BTreeSet<String> =
+        let standalone_scripts: BTreeSet<String> =
             scripts.iter().filter(|script| !references.has_script(script)).cloned().collect();
+
         let is_shared = |path: &str| {
-            !standalone.contains(path)
-                && !provided.iter().any(|outer| within(path, outer))
+            !standalone_scripts.contains(path)
+                && !input_paths.iter().any(|outer| within(path, outer))
                 && (!is_tool_file(path) || references.has_file(path))
         };
         let paths = files.paths().chain(files.copies.iter().map(String::as_str));
         let files = paths.map(|path| (path.to_owned(), is_shared(path))).collect();
-        Self { files, standalone }
+        Self { files, standalone_scripts }
     }
 
-    /// Returns the patterns for a stage that runs `command` and is known to use the `needed` files
+    /// Returns the patterns for a stage that runs `command` and is known to use the `needed_paths` files
     /// and directories. Returns `None` if they would exclude no other stage's script, or if there
     /// would be too many.
-    pub(crate) fn patterns(&self, needed: &BTreeSet<String>, command: &str) -> Option<Vec<String>> {
+    pub(crate) fn patterns(
+        &self,
+        needed_paths: &BTreeSet<String>,
+        command: &str,
+    ) -> Option<Vec<String>> {
         let is_needed = |path: &str| {
-            needed.iter().any(|outer| outer.is_empty() || within(path, outer))
+            needed_paths.iter().any(|outer| outer.is_empty() || within(path, outer))
                 || is_tool_file(path) && command.contains(file_name(path))
         };
-        let excluded: Vec<&String> = self.standalone.iter().filter(|p| !is_needed(p)).collect();
-        if excluded.is_empty() {
+        let excluded_scripts: Vec<&String> =
+            self.standalone_scripts.iter().filter(|path| !is_needed(path)).collect();
+        if excluded_scripts.is_empty() {
             return None;
         }
+
         let mut patterns = BTreeSet::new();
         for (path, _) in self.files.iter().filter(|(path, shared)| **shared || is_needed(path)) {
             // A whole directory also covers the files that are added to it later.
-            let mut folders = path.match_indices('/').map(|(at, _)| &path[..at]);
-            let whole = folders.find(|folder| !excluded.iter().any(|file| within(file, folder)));
-            let name = whole.unwrap_or(path);
+            let mut folders = path.match_indices('/').map(|(slash, _)| &path[..slash]);
+            let covering_folder =
+                folders.find(|folder| !excluded_scripts.iter().any(|file| within(file, folder)));
+            let name = covering_folder.unwrap_or(path);
             if name.contains(|c: char| c.is_control() || "*?[]{}\\!:~".contains(c)) {
                 return None;
             }
-            patterns.insert(format!("{name}{}", if whole.is_some() { "/**" } else { "" }));
+            patterns
+                .insert(format!("{name}{}", if covering_folder.is_some() { "/**" } else { "" }));
         }
         (1..=PATTERNS_MAX).contains(&patterns.len()).then(|| patterns.into_iter().collect())
     }
@@ -118,7 +127,7 @@ impl CodeIndex {
 #[derive(Debug, Default)]
 struct References {
     /// The words of import statements.
-    imported: BTreeSet<String>,
+    import_words: BTreeSet<String>,
     /// Each Python file's string literals, and each configuration file's text.
     texts: Vec<(String, String)>,
 }
@@ -127,31 +136,38 @@ impl References {
     /// Returns `None` if a file cannot be read or may load code by a computed name.
     fn read(root: &Path, files: &RepositoryFiles) -> Option<Self> {
         let is_source = |path: &&str| {
-            [".py", ".yaml", ".yml"].iter().any(|end| path.ends_with(end)) && !is_tool_file(path)
+            [".py", ".yaml", ".yml"].iter().any(|extension| path.ends_with(extension))
+                && !is_tool_file(path)
         };
-        let mut found = Self::default();
+
+        let mut references = Self::default();
         for (index, path) in files.paths().filter(is_source).enumerate() {
-            let text = read_text(root, path).filter(|_| index < SOURCES_MAX)?;
+            if index >= SOURCES_MAX {
+                return None;
+            }
+            let text = read_text(root, path)?;
             if !path.ends_with(".py") {
-                found.texts.push((path.to_owned(), text));
+                references.texts.push((path.to_owned(), text));
                 continue;
             }
+
             if identifiers(&text).iter().any(|name| DYNAMIC_NAMES.contains(&name.as_str())) {
                 return None;
             }
-            let mut continues = false;
+
+            let mut import_continues = false;
             for line in text.lines() {
-                if continues || line.contains("import") {
+                if import_continues || line.contains("import") {
                     let words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
-                    found.imported.extend(words.map(str::to_owned));
+                    references.import_words.extend(words.map(str::to_owned));
                     let code = line.split('#').next().unwrap_or_default();
-                    let is_open = (continues || code.contains('(')) && !code.contains(')');
-                    continues = is_open || code.ends_with('\\');
+                    let is_open = (import_continues || code.contains('(')) && !code.contains(')');
+                    import_continues = is_open || code.ends_with('\\');
                 }
             }
-            found.texts.push((path.to_owned(), strings(&text).join("\n")));
+            references.texts.push((path.to_owned(), strings(&text).join("\n")));
         }
-        Some(found)
+        Some(references)
     }
 
     /// Returns whether another file imports or names the script.
@@ -159,13 +175,15 @@ impl References {
         let stem = file_name(path).trim_end_matches(".py");
         let module = format!("{}.{stem}", file_name(folder_of(path)));
         stem.starts_with("__")
-            || self.imported.contains(stem)
+            || self.import_words.contains(stem)
             || self.has_file(path)
             || path.contains('/') && self.texts.iter().any(|(_, text)| text.contains(&module))
     }
 
     fn has_file(&self, path: &str) -> bool {
-        self.texts.iter().any(|(other, text)| other != path && text.contains(file_name(path)))
+        self.texts
+            .iter()
+            .any(|(source_path, text)| source_path != path && text.contains(file_name(path)))
     }
 }
 
@@ -175,5 +193,5 @@ fn file_name(path: &str) -> &str {
 
 fn is_tool_file(path: &str) -> bool {
     path.split('/').any(|part| TOOL_NAMES.contains(&part))
-        || [".dvc", ".ipynb", ".runyard.yaml"].iter().any(|end| path.ends_with(end))
+        || [".dvc", ".ipynb", ".runyard.yaml"].iter().any(|extension| path.ends_with(extension))
 }

@@ -17,7 +17,7 @@ pub(super) struct ConfiguredPaths {
 }
 
 /// Words in keys that name an output path.
-const OUT: &[&str] = &[
+const OUTPUT_WORDS: &[&str] = &[
     "out",
     "output",
     "outputs",
@@ -30,9 +30,9 @@ const OUT: &[&str] = &[
     "artifacts",
 ];
 /// Words in keys that name a model. The value may be a model name rather than a path.
-const MODEL: &[&str] = &["model", "weights"];
+const MODEL_WORDS: &[&str] = &["model", "weights"];
 /// Words in keys that are about something other than the model, such as logs.
-const OTHER: &[&str] = &[
+const NON_MODEL_WORDS: &[&str] = &[
     "log", "logs", "logging", "metrics", "report", "reports", "results", "figures", "name",
     "every", "data",
 ];
@@ -61,19 +61,19 @@ pub(super) fn of(
     files: &RepositoryFiles,
     script: &Script,
     text: &str,
-    given: &[String],
+    arguments: &[String],
 ) -> ConfiguredPaths {
     let defaults = script.options.iter().filter_map(|option| match &option.default {
         Some(PyValue::Text(path)) => Some(path.as_str()),
         _ => None,
     });
-    let named = script
+    let mentioned_paths = script
         .literals
         .iter()
         .map(String::as_str)
         .chain(defaults)
-        .chain(given.iter().map(String::as_str));
-    let mut paths: Vec<String> = named
+        .chain(arguments.iter().map(String::as_str));
+    let mut paths: Vec<String> = mentioned_paths
         .map(|path| path.trim_start_matches("./"))
         .filter(|path| (path.ends_with(".yaml") || path.ends_with(".yml")) && files.has(path))
         .map(str::to_owned)
@@ -81,9 +81,10 @@ pub(super) fn of(
     paths.extend(hydra_config_file(files, &script.path, text));
     paths.sort();
     paths.dedup();
+
     let mut configured = ConfiguredPaths::default();
     for text in paths.iter().filter_map(|path| read_text(root, path)) {
-        read(&text, files, &mut configured);
+        collect_paths(&text, files, &mut configured);
     }
     configured
 }
@@ -92,25 +93,27 @@ pub(super) fn of(
 fn hydra_config_file(files: &RepositoryFiles, script: &str, text: &str) -> Option<String> {
     let calls = calls(text);
     let main = calls.iter().find(|call| call.name == "hydra.main")?;
-    let word = |name: &str| match main.keyword(name) {
+    let text_keyword = |name: &str| match main.keyword(name) {
         Some(PyValue::Text(text)) => Some(text.as_str()),
         _ => None,
     };
+
     let mut folder = folder_of(script).to_owned();
-    for part in word("config_path").unwrap_or(".").split('/') {
+    for part in text_keyword("config_path").unwrap_or(".").split('/') {
         folder = match part {
             "" | "." => folder,
             ".." => folder_of(&folder).to_owned(),
             part => joined(&folder, part),
         };
     }
-    let path = joined(&folder, word("config_name")?.trim_end_matches(".yaml"));
+
+    let path = joined(&folder, text_keyword("config_name")?.trim_end_matches(".yaml"));
     Some(format!("{path}.yaml")).filter(|path| files.has(path))
 }
 
 /// Collects the values that look like paths, line by line. Includes and interpolations are not
 /// resolved.
-fn read(text: &str, files: &RepositoryFiles, configured: &mut ConfiguredPaths) {
+fn collect_paths(text: &str, files: &RepositoryFiles, configured: &mut ConfiguredPaths) {
     for line in text.lines() {
         let Some((key, value)) = line.split_once(':') else { continue };
         let value = value.split(" #").next().unwrap_or_default().trim().trim_matches(['"', '\'']);
@@ -120,17 +123,19 @@ fn read(text: &str, files: &RepositoryFiles, configured: &mut ConfiguredPaths) {
         if !is_relative(value) || is_keyword || value.parse::<f64>().is_ok() {
             continue;
         }
+
         let key = key.trim().trim_start_matches("- ").to_ascii_lowercase();
-        let has = |words: &[&str]| key.split(['_', '-', '.']).any(|part| words.contains(&part));
-        let is_place = has(&["dir", "path", "folder", "file"]);
+        let key_has = |words: &[&str]| key.split(['_', '-', '.']).any(|part| words.contains(&part));
+        let is_path_key = key_has(&["dir", "path", "folder", "file"]);
         let is_model =
-            value.rsplit_once('.').is_some_and(|(_, ending)| MODEL_ENDINGS.contains(&ending));
-        if !is_place && !is_model && !value.contains('/') {
+            value.rsplit_once('.').is_some_and(|(_, extension)| MODEL_ENDINGS.contains(&extension));
+        if !is_path_key && !is_model && !value.contains('/') {
             continue;
         }
+
         configured.paths.push(value.to_owned());
-        let written = has(OUT) || has(MODEL) && (is_place || is_model);
-        if written && !has(OTHER) && !files.has(value) && !files.has_folder(value) {
+        let is_output = key_has(OUTPUT_WORDS) || key_has(MODEL_WORDS) && (is_path_key || is_model);
+        if is_output && !key_has(NON_MODEL_WORDS) && !files.has(value) && !files.has_folder(value) {
             configured.written.push(value.to_owned());
         }
     }
@@ -145,7 +150,7 @@ mod tests {
         let text = "model: google/flan-t5\nname: x\ndata:\n  path: data/raw.csv\ntrain:\n  output_dir: 'outputs/run'  # all\n  \
                     save_every: 10\nlog_dir: logs\nmodel_path: models/net.pt\nbase_dir: ${root}/x\npretrained_model: base/a.pt\n";
         let mut found = ConfiguredPaths::default();
-        read(text, &RepositoryFiles::of(["base/a.pt"]), &mut found);
+        collect_paths(text, &RepositoryFiles::of(["base/a.pt"]), &mut found);
         assert_eq!(found.written, ["outputs/run", "models/net.pt"]);
         assert!(found.paths.contains(&"data/raw.csv".to_owned()), "{found:?}");
     }

@@ -11,7 +11,7 @@ use crate::python::PyValue;
 use crate::role::{OptionRole, is_path_option, role};
 
 /// Directory names that never count as data, whether or not git ignores them.
-const NO_DATA: &[&str] = &[
+const NON_DATA_NAMES: &[&str] = &[
     "venv",
     "env",
     "node_modules",
@@ -38,7 +38,7 @@ const NO_DATA: &[&str] = &[
     "cache",
 ];
 const DATA_NAMES: &[&str] = &["data", "dataset", "datasets", "corpus", "inputs", "input"];
-const DATA_ENDINGS: &[&str] = &[
+const DATA_EXTENSIONS: &[&str] = &[
     "csv", "tsv", "parquet", "jsonl", "json", "npz", "npy", "h5", "hdf5", "arrow", "tfrecord",
     "feather", "png", "jpg", "jpeg", "wav", "flac", "txt", "gz", "zst", "zip", "db", "sqlite",
 ];
@@ -53,7 +53,7 @@ pub(super) fn untracked(root: &Path, untracked: &[String], repository: &Reposito
         .iter()
         .map(|path| path.trim_end_matches('/'))
         .filter(|path| repository.scripts().any(|script| script.references_data_path(path)))
-        .filter_map(|path| Some(data(root, path.to_owned(), repository)?.path))
+        .filter_map(|path| Some(inspect_data_path(root, path.to_owned(), repository)?.path))
         .collect()
 }
 
@@ -69,55 +69,63 @@ pub(super) fn find(
         Some(paths) => paths.iter().map(|path| path.trim_end_matches('/').to_owned()).collect(),
         None => DATA_NAMES.iter().map(|name| (*name).to_owned()).collect(),
     };
+
     candidates.extend(links.iter().cloned());
     candidates.sort();
     candidates.dedup();
-    candidates.into_iter().filter_map(|path| data(root, path, repository)).collect()
+    candidates.into_iter().filter_map(|path| inspect_data_path(root, path, repository)).collect()
 }
 
 /// Removes from `data` the files of directories that have too many for one input each. Returns
 /// those directories with their file counts.
 pub(super) fn scattered(data: &mut Vec<DataPath>) -> Vec<(String, usize)> {
-    let mut files: BTreeMap<String, usize> = BTreeMap::new();
-    for one in data.iter().filter(|one| !one.folder) {
-        *files.entry(folder_of(&one.path).to_owned()).or_default() += 1;
+    let mut file_counts: BTreeMap<String, usize> = BTreeMap::new();
+    for entry in data.iter().filter(|entry| !entry.folder) {
+        *file_counts.entry(folder_of(&entry.path).to_owned()).or_default() += 1;
     }
-    files.retain(|_, count| *count > FILES_MAX);
-    data.retain(|one| one.folder || !files.contains_key(folder_of(&one.path)));
-    files.into_iter().collect()
+    file_counts.retain(|_, count| *count > FILES_MAX);
+    data.retain(|entry| entry.folder || !file_counts.contains_key(folder_of(&entry.path)));
+    file_counts.into_iter().collect()
 }
 
-fn data(root: &Path, path: String, repository: &Repository) -> Option<DataPath> {
+fn inspect_data_path(root: &Path, path: String, repository: &Repository) -> Option<DataPath> {
     let name = path.rsplit('/').next().unwrap_or_default();
-    let own = |script: &super::Script| script.writes.iter().any(|write| within(write, &path));
-    let is_made =
-        [&repository.train, &repository.eval, &repository.serve].into_iter().flatten().any(own);
+    let writes_here =
+        |script: &super::Script| script.writes.iter().any(|write| within(write, &path));
+    let is_output = [&repository.train, &repository.eval, &repository.serve]
+        .into_iter()
+        .flatten()
+        .any(writes_here);
     // The logs and blobs of a `runyard dev` cluster look like data, and so do outputs downloaded by
     // `artifacts get`.
     let is_fetched = path.starts_with("artifacts/") && root.join(&path).join(".gitignore").exists();
-    let is_ours = is_fetched || path.split('/').any(|part| part == ".runyard");
-    let is_none = is_ours || name.starts_with('.') || NO_DATA.contains(&name);
-    if !is_relative(&path) || is_none || is_made {
+    let belongs_to_runyard = is_fetched || path.split('/').any(|part| part == ".runyard");
+    let is_excluded = belongs_to_runyard || name.starts_with('.') || NON_DATA_NAMES.contains(&name);
+    if !is_relative(&path) || is_excluded || is_output {
         return None;
     }
-    let full = root.join(&path);
-    let is_link = full.symlink_metadata().ok()?.is_symlink();
-    let real = full.canonicalize().ok()?;
-    let metadata = real.metadata().ok()?;
+
+    let full_path = root.join(&path);
+    let is_link = full_path.symlink_metadata().ok()?.is_symlink();
+    let real_path = full_path.canonicalize().ok()?;
+    let metadata = real_path.metadata().ok()?;
     let is_read = repository.scripts().any(|script| script.reads.contains(&path));
-    let (bytes, like_data) = match metadata.is_dir() {
-        true => measure_data_dir(&real),
-        false => (metadata.len(), has_data_extension(&full) || is_in_data_dir(&path) && is_read),
+    let (bytes, looks_like_data) = if metadata.is_dir() {
+        measure_data_dir(&real_path)
+    } else {
+        (metadata.len(), has_data_extension(&full_path) || is_in_data_dir(&path) && is_read)
     };
-    let named = repository.scripts().any(|script| script.references_data_path(&path));
-    if path.matches('/').count() > 1 && !named {
+
+    let is_referenced = repository.scripts().any(|script| script.references_data_path(&path));
+    if path.matches('/').count() > 1 && !is_referenced {
         return None;
     }
-    let usual = DATA_NAMES.contains(&name);
+
+    let has_data_name = DATA_NAMES.contains(&name);
     // An ignored directory is probably deliberate, whereas a symlink may point to anything.
-    let meant = named || usual || metadata.is_dir() && !is_link;
-    let link = is_link.then(|| real.display().to_string());
-    (bytes > 0 && like_data && meant).then_some(DataPath {
+    let is_intended = is_referenced || has_data_name || metadata.is_dir() && !is_link;
+    let link = is_link.then(|| real_path.display().to_string());
+    (bytes > 0 && looks_like_data && is_intended).then_some(DataPath {
         path,
         bytes,
         folder: metadata.is_dir(),
@@ -128,14 +136,15 @@ fn data(root: &Path, path: String, repository: &Repository) -> Option<DataPath> 
 /// Finds data that the scripts read but that does not exist, from their option defaults and the
 /// paths they open.
 pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<MissingData> {
-    let mut found: Vec<MissingData> = Vec::new();
-    let written = |path: &str| {
+    let mut missing: Vec<MissingData> = Vec::new();
+    let is_written = |path: &str| {
         let scripts =
             [&repository.train, &repository.eval, &repository.serve].into_iter().flatten();
         scripts
             .flat_map(|script| script.writes.iter().chain(&script.lent))
             .any(|write| within(path, write) || within(write, path))
     };
+
     for script in [&repository.train, &repository.eval].into_iter().flatten() {
         let defaults = script.options.iter().filter_map(|option| match &option.default {
             Some(PyValue::Text(path)) if role(option, false) == OptionRole::Data => {
@@ -146,20 +155,21 @@ pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<MissingData> {
         for (path, is_path) in defaults.chain(script.reads.iter().map(|path| (path, false))) {
             let path = path.trim_start_matches("./").trim_end_matches('/');
             let is_data = is_path || path.contains('/') || has_data_extension(Path::new(path));
-            let of_a_model =
-                path.rsplit_once('.').is_some_and(|(_, end)| MODEL_ENDINGS.contains(&end));
+            let is_model_file = path
+                .rsplit_once('.')
+                .is_some_and(|(_, extension)| MODEL_ENDINGS.contains(&extension));
             if is_relative(path)
                 && is_data
-                && (!of_a_model || is_in_data_dir(path))
+                && (!is_model_file || is_in_data_dir(path))
                 && !root.join(path).exists()
-                && !written(path)
-                && !found.iter().any(|known| known.path == path)
+                && !is_written(path)
+                && !missing.iter().any(|listed| listed.path == path)
             {
-                found.push(MissingData { path: path.to_owned(), script: script.path.clone() });
+                missing.push(MissingData { path: path.to_owned(), script: script.path.clone() });
             }
         }
     }
-    found
+    missing
 }
 
 /// Returns whether `path` is `folder` or is inside it.
@@ -172,31 +182,34 @@ fn is_in_data_dir(path: &str) -> bool {
 }
 
 fn has_data_extension(path: &Path) -> bool {
-    let ending = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-    DATA_ENDINGS.contains(&ending.as_str())
+    let extension = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    DATA_EXTENSIONS.contains(&extension.as_str())
 }
 
 /// Returns a directory's size in bytes, and whether any file in it looks like data.
 fn measure_data_dir(folder: &Path) -> (u64, bool) {
-    let (mut bytes, mut like_data, mut left) = (0u64, false, ENTRIES_MAX);
+    let mut bytes = 0u64;
+    let mut looks_like_data = false;
+    let mut remaining_entries = ENTRIES_MAX;
     let mut folders: Vec<PathBuf> = vec![folder.to_owned()];
+
     while let Some(folder) = folders.pop() {
         let Ok(entries) = fs_err::read_dir(&folder) else { continue };
         for entry in entries.flatten() {
-            left = left.saturating_sub(1);
+            remaining_entries = remaining_entries.saturating_sub(1);
             let Ok(metadata) = entry.path().symlink_metadata() else { continue };
             if metadata.is_dir() {
                 folders.push(entry.path());
             } else if metadata.is_file() {
                 bytes = bytes.saturating_add(metadata.len());
-                like_data |= has_data_extension(&entry.path());
+                looks_like_data |= has_data_extension(&entry.path());
             }
         }
-        if left == 0 {
+        if remaining_entries == 0 {
             break;
         }
     }
-    (bytes, like_data)
+    (bytes, looks_like_data)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub(crate) struct Environment {
     pub(crate) note: Option<String>,
 }
 
-const LISTS: &[&str] = &[
+const REQUIREMENTS_FILES: &[&str] = &[
     "requirements.txt",
     "requirements/base.txt",
     "requirements/main.txt",
@@ -25,7 +25,7 @@ const LISTS: &[&str] = &[
     "requirements/requirements.txt",
     "src/requirements.txt",
 ];
-const GPU: &[&str] = &[
+const GPU_PACKAGES: &[&str] = &[
     "torch",
     "pytorch",
     "tensorflow",
@@ -45,37 +45,56 @@ impl Environment {
     }
 
     pub(super) fn read(root: &Path, files: &RepositoryFiles) -> Self {
-        let text = |name: &str| fs_err::read_to_string(root.join(name)).unwrap_or_default();
-        let project = text("pyproject.toml");
-        let is_project = project.lines().any(|line| line.trim() == "[project]");
-        let list = LISTS.iter().find(|name| files.has(name));
-        let own = if files.has_folder("src") { "src" } else { "" };
-        if let Some(list) = list {
-            let text = text(list);
-            let with_project =
+        let read_file = |name: &str| fs_err::read_to_string(root.join(name)).unwrap_or_default();
+        let pyproject = read_file("pyproject.toml");
+        let is_project = pyproject.lines().any(|line| line.trim() == "[project]");
+        let requirements_file = REQUIREMENTS_FILES.iter().find(|name| files.has(name));
+        let source_dir = if files.has_folder("src") { "src" } else { "" };
+
+        if let Some(requirements_file) = requirements_file {
+            let text = read_file(requirements_file);
+            let installs_project =
                 text.lines().any(|line| matches!(line.trim(), "-e ." | "." | "--editable ."));
-            let sources = if with_project { vec![own.to_owned()] } else { Vec::new() };
-            return Self { file: Some((*list).into()), sources, gpu: has_gpu(&text), note: None };
-        }
-        let has_project = |name: &&str| files.has(name) && files.has("pyproject.toml");
-        if let Some(lock) = ["uv.lock", "poetry.lock"].into_iter().find(has_project) {
-            // Without a source directory, commands set `PYTHONPATH` themselves where they need it.
-            return Self { file: Some(lock.into()), gpu: has_gpu(&project), ..Self::default() };
-        }
-        if let Some(conda) =
-            ["environment.yml", "environment.yaml"].into_iter().find(|n| files.has(n))
-        {
+            let sources = if installs_project { vec![source_dir.to_owned()] } else { Vec::new() };
             return Self {
-                file: Some(conda.into()),
-                gpu: has_gpu(&text(conda)),
+                file: Some((*requirements_file).into()),
+                sources,
+                gpu: has_gpu_package(&text),
+                note: None,
+            };
+        }
+
+        let exists_with_pyproject = |name: &&str| files.has(name) && files.has("pyproject.toml");
+        if let Some(lock) = ["uv.lock", "poetry.lock"].into_iter().find(exists_with_pyproject) {
+            // Without a source directory, commands set `PYTHONPATH` themselves where they need it.
+            return Self {
+                file: Some(lock.into()),
+                gpu: has_gpu_package(&pyproject),
                 ..Self::default()
             };
         }
+
+        if let Some(conda) =
+            ["environment.yml", "environment.yaml"].into_iter().find(|name| files.has(name))
+        {
+            return Self {
+                file: Some(conda.into()),
+                gpu: has_gpu_package(&read_file(conda)),
+                ..Self::default()
+            };
+        }
+
         if is_project {
             let file = Some("pyproject.toml".into());
-            return Self { file, sources: vec![own.into()], gpu: has_gpu(&project), note: None };
+            return Self {
+                file,
+                sources: vec![source_dir.into()],
+                gpu: has_gpu_package(&pyproject),
+                note: None,
+            };
         }
-        let (name, note) = if project.contains("[tool.poetry") {
+
+        let (name, note) = if pyproject.contains("[tool.poetry") {
             ("pyproject.toml", "run `poetry lock`, then set `defaults: { python: poetry.lock }`")
         } else if files.has("Pipfile") {
             (
@@ -87,7 +106,7 @@ impl Environment {
             return Self::default();
         };
         let note = Some(format!("the dependencies in {name} cannot be installed from it: {note}"));
-        Self { gpu: has_gpu(&text(name)), note, ..Self::default() }
+        Self { gpu: has_gpu_package(&read_file(name)), note, ..Self::default() }
     }
 
     /// Returns the interpreter's name. An environment has `python`, but a host may have only
@@ -97,7 +116,7 @@ impl Environment {
     }
 
     pub(super) fn finds(&self, source: &str) -> bool {
-        self.sources.iter().any(|known| known == source)
+        self.sources.iter().any(|source_dir| source_dir == source)
     }
 
     /// Returns the suffix that a custom `PYTHONPATH` needs to keep the environment's source
@@ -110,26 +129,28 @@ impl Environment {
 /// Returns the top-level directories that have their own dependencies, if the root has neither
 /// dependencies nor Python files.
 pub(super) fn separate_projects(files: &RepositoryFiles) -> Vec<&str> {
-    let is_list = |path: &&str| {
+    let is_dependency_file = |path: &&str| {
         let name = path.rsplit('/').next().unwrap_or_default();
         ["requirements.txt", "pyproject.toml", "environment.yml", "environment.yaml"]
             .contains(&name)
     };
     let is_project_file =
-        |path: &str| path.ends_with(".py") || path != "pyproject.toml" && is_list(&path);
+        |path: &str| path.ends_with(".py") || path != "pyproject.toml" && is_dependency_file(&path);
     if files.paths().any(|path| !path.contains('/') && is_project_file(path)) {
         return Vec::new();
     }
-    let folders = files.paths().filter(is_list).map(folder_of);
-    let mut folders: Vec<&str> = folders.filter(|f| !f.is_empty() && !f.contains('/')).collect();
+
+    let folders = files.paths().filter(is_dependency_file).map(folder_of);
+    let mut folders: Vec<&str> =
+        folders.filter(|folder| !folder.is_empty() && !folder.contains('/')).collect();
     folders.dedup();
     folders
 }
 
-fn has_gpu(text: &str) -> bool {
+fn has_gpu_package(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     let words = lower.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '_');
-    words.into_iter().any(|word| GPU.contains(&word))
+    words.into_iter().any(|word| GPU_PACKAGES.contains(&word))
 }
 
 #[cfg(test)]

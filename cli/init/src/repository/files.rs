@@ -16,7 +16,7 @@ pub(crate) struct RepositoryFiles {
 }
 
 /// Directories that may contain the repository's top-level modules.
-const SOURCES: [&str; 2] = ["", "src"];
+const SOURCE_DIRS: [&str; 2] = ["", "src"];
 
 impl RepositoryFiles {
     /// Lists the files under `root`. The result is empty if the directory cannot be read.
@@ -46,16 +46,16 @@ impl RepositoryFiles {
 
     /// Returns whether `folder` contains any file.
     pub(crate) fn has_folder(&self, folder: &str) -> bool {
-        let begin = format!("{folder}/");
-        self.paths.range(begin.clone()..).next().is_some_and(|path| path.starts_with(&begin))
+        let prefix = format!("{folder}/");
+        self.paths.range(prefix.clone()..).next().is_some_and(|path| path.starts_with(&prefix))
     }
 
     /// Returns the Python files, shallowest first.
     pub(crate) fn python(&self) -> Vec<&str> {
-        let mut found: Vec<&str> =
+        let mut python_files: Vec<&str> =
             self.paths.iter().filter(|path| path.ends_with(".py")).map(String::as_str).collect();
-        found.sort_by_key(|path| path.matches('/').count());
-        found
+        python_files.sort_by_key(|path| path.matches('/').count());
+        python_files
     }
 
     pub(crate) fn has_notebooks(&self) -> bool {
@@ -71,9 +71,9 @@ impl RepositoryFiles {
     /// Returns the file that defines a dotted module name such as `a.b.c`.
     pub(crate) fn module(&self, module: &str) -> Option<String> {
         let path = module.trim().replace('.', "/");
-        let candidates = SOURCES.iter().flat_map(|source| {
+        let candidates = SOURCE_DIRS.iter().flat_map(|source| {
             [".py", "/__main__.py", "/__init__.py"]
-                .map(|end| joined(source, &format!("{path}{end}")))
+                .map(|suffix| joined(source, &format!("{path}{suffix}")))
         });
         candidates.into_iter().find(|path| self.has(path))
     }
@@ -83,7 +83,7 @@ impl RepositoryFiles {
     /// for an installed module.
     pub(crate) fn module_source_dir(&self, module: &str, folder: &str) -> Option<String> {
         let mut candidates = vec![folder.to_owned()];
-        candidates.extend(SOURCES.map(str::to_owned));
+        candidates.extend(SOURCE_DIRS.map(str::to_owned));
         candidates.into_iter().find(|source| {
             let path = joined(source, module);
             self.has(&format!("{path}.py")) || self.has_folder(&path)

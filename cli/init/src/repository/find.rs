@@ -51,13 +51,13 @@ impl ScriptPurpose {
         }
     }
 
-    fn is_named(self, name: &str) -> bool {
+    fn matches_name(self, name: &str) -> bool {
         name.split(['-', '_', '.']).any(|part| self.words().contains(&part))
     }
 }
 
 /// Directories whose scripts are not part of the main workflow.
-const ASIDE: &[&str] = &[
+const AUXILIARY_DIRS: &[&str] = &[
     "test",
     "tests",
     "testing",
@@ -74,11 +74,11 @@ const ASIDE: &[&str] = &[
     "configs",
 ];
 /// Names of all-in-one scripts, tried when no script is named for training.
-const MAINS: &[&str] = &["main", "run", "model", "experiment", "pipeline", "__main__"];
+const MAIN_SCRIPT_NAMES: &[&str] = &["main", "run", "model", "experiment", "pipeline", "__main__"];
 /// Strings that indicate that a script trains a model.
-const TRAINS: &[&str] = &[".fit(", ".backward(", ".train(", "train("];
+const TRAINING_MARKERS: &[&str] = &[".fit(", ".backward(", ".train(", "train("];
 /// Maximum number of scripts read when searching for subcommands.
-const READ_MAX: usize = 300;
+const SCRIPTS_READ_MAX: usize = 300;
 /// Maximum number of equally likely scripts that are named to the user.
 const CANDIDATES_MAX: usize = 5;
 
@@ -100,78 +100,97 @@ impl<'a> ScriptFinder<'a> {
         Self { root, files, environment, invocations: invocations(root, files) }
     }
 
-    /// Finds the script for `job`. Prefers a matching make target or project script, then the
+    /// Finds the script for `purpose`. Prefers a matching make target or project script, then the
     /// shallowest and best-named file, then a subcommand of a script. Fails if several files
     /// are equally likely.
-    pub(super) fn find(&self, job: ScriptPurpose) -> Result<Option<Script>, String> {
-        let called = self.invocations.iter().filter(|invocations| job.is_named(&invocations.name));
-        let by_call = called.filter_map(|invocations| self.called(job, invocations)).next();
-        if by_call.is_some() {
-            return Ok(by_call);
+    pub(super) fn find(&self, purpose: ScriptPurpose) -> Result<Option<Script>, String> {
+        let documented_script = self
+            .invocations
+            .iter()
+            .filter(|invocation| purpose.matches_name(&invocation.name))
+            .find_map(|invocation| self.script_for_invocation(purpose, invocation));
+        if documented_script.is_some() {
+            return Ok(documented_script);
         }
+
         Ok(self
-            .named(job)?
-            .or_else(|| self.find_script_by_subcommand(job))
-            .or_else(|| (job == ScriptPurpose::Train).then(|| self.main()).flatten()))
+            .find_script_by_name(purpose)?
+            .or_else(|| self.find_script_by_subcommand(purpose))
+            .or_else(|| {
+                (purpose == ScriptPurpose::Train).then(|| self.find_main_script()).flatten()
+            }))
     }
 
-    fn called(&self, job: ScriptPurpose, invocations: &DocumentedCommand) -> Option<Script> {
-        let text = read_text(self.root, &invocations.script)?;
-        let function = invocations.function.as_deref();
-        let launch = self.launch(&invocations.script, &text, function)?;
+    fn script_for_invocation(
+        &self,
+        purpose: ScriptPurpose,
+        invocation: &DocumentedCommand,
+    ) -> Option<Script> {
+        let text = read_text(self.root, &invocation.script)?;
+        let function = invocation.function.as_deref();
+        let launch = self.launch(&invocation.script, &text, function)?;
+
         let commands = subcommands(&text);
-        let is_meant = |command: &ScriptSubcommand| match invocations.arguments.first() {
+        let is_invoked = |command: &ScriptSubcommand| match invocation.arguments.first() {
             Some(first) => command.name == *first,
-            None => job.is_named(&command.name),
+            None => purpose.matches_name(&command.name),
         };
         let command = match (commands.is_empty(), function) {
-            (false, _) => Some(commands.into_iter().find(is_meant)?),
+            (false, _) => Some(commands.into_iter().find(is_invoked)?),
             (true, Some(function)) => ScriptSubcommand::describe_entry_point(&text, function),
             (true, None) => None,
         };
-        Some(self.understood(&invocations.script, text, launch, command, &invocations.arguments))
+        Some(self.analyse(&invocation.script, text, launch, command, &invocation.arguments))
     }
 
-    fn named(&self, job: ScriptPurpose) -> Result<Option<Script>, String> {
-        let mut found: Vec<(usize, usize, &str)> = Vec::new();
+    fn find_script_by_name(&self, purpose: ScriptPurpose) -> Result<Option<Script>, String> {
+        let mut candidates: Vec<(usize, usize, &str)> = Vec::new();
         for path in self.files.python().into_iter().filter(|path| !is_auxiliary_file(path)) {
             let stem = stem(path);
-            let exact = job.names().iter().position(|name| *name == stem);
+            let exact_rank = purpose.names().iter().position(|name| *name == stem);
             // Also match names like `train_resnet.py` and `01-train.py`, except for `Prepare`,
             // whose words occur in too many script names.
-            let Some(rank) = exact.or_else(|| {
-                (job != ScriptPurpose::Prepare && job.is_named(stem)).then_some(job.names().len())
+            let Some(rank) = exact_rank.or_else(|| {
+                (purpose != ScriptPurpose::Prepare && purpose.matches_name(stem))
+                    .then_some(purpose.names().len())
             }) else {
                 continue;
             };
             let depth = path.matches('/').count();
-            found.push((if exact.is_some() { depth } else { depth + 100 }, rank, path));
+            candidates.push((if exact_rank.is_some() { depth } else { depth + 100 }, rank, path));
         }
         // On a tie, prefer `src/`, where most repositories keep their sources.
-        found.sort_by_key(|(depth, rank, path)| (*depth, *rank, !path.starts_with("src/"), *path));
-        let read = |rank: usize, path: &str| {
+        candidates
+            .sort_by_key(|(depth, rank, path)| (*depth, *rank, !path.starts_with("src/"), *path));
+
+        let read_candidate = |rank: usize, path: &str| {
             let text = read_text(self.root, path)?;
-            if is_settings(&text, rank < job.names().len()) {
+            if is_settings(&text, rank < purpose.names().len()) {
                 return None;
             }
             if !subcommands(&text).is_empty() {
-                return self.script_for_subcommand(job, path, text);
+                return self.script_for_subcommand(purpose, path, text);
             }
-            let application =
-                || (job == ScriptPurpose::Serve).then(|| self.application(path, &text)).flatten();
-            let launch = self.launch(path, &text, None).or_else(application)?;
-            Some(self.understood(path, text, launch, None, &[]))
+            let web_server_command = || {
+                (purpose == ScriptPurpose::Serve)
+                    .then(|| self.web_server_command(path, &text))
+                    .flatten()
+            };
+            let launch = self.launch(path, &text, None).or_else(web_server_command)?;
+            Some(self.analyse(path, text, launch, None, &[]))
         };
+
         let tier =
             |(depth, rank, path): &(usize, usize, &str)| (*depth, *rank, path.starts_with("src/"));
-        for equals in found.chunk_by(|one, other| tier(one) == tier(other)) {
-            let scripts = equals.iter().filter_map(|(_, rank, path)| read(*rank, path));
+        for tied_candidates in candidates.chunk_by(|a, b| tier(a) == tier(b)) {
+            let scripts =
+                tied_candidates.iter().filter_map(|(_, rank, path)| read_candidate(*rank, path));
             let mut scripts: Vec<Script> = scripts.take(CANDIDATES_MAX).collect();
             if scripts.len() > 1 {
                 let paths: Vec<&str> = scripts.iter().map(|script| script.path.as_str()).collect();
                 return Err(format!(
                     "several scripts may {} ({}): add a stage for the one that you use",
-                    job.activity(),
+                    purpose.activity(),
                     paths.join(", ")
                 ));
             }
@@ -183,48 +202,59 @@ impl<'a> ScriptFinder<'a> {
     }
 
     /// Returns the command that serves a web application which does not start its own server.
-    fn application(&self, path: &str, text: &str) -> Option<String> {
+    fn web_server_command(&self, path: &str, text: &str) -> Option<String> {
         let launch = launch(path, text, self.files, self.environment);
         let calls = calls(text);
-        let made =
+        let variable_of_class =
             |name: &str| calls.iter().find(|call| call.method() == name)?.assigned.as_deref();
-        let named = |variable: &str| format!("{}:{variable}", launch.module);
-        let server = match (made("FastAPI").or_else(|| made("Starlette")), made("Flask")) {
-            (Some(variable), _) => format!("uvicorn {}", quote_path_for_shell(&named(variable))),
+        let import_path = |variable: &str| format!("{}:{variable}", launch.module);
+
+        let server = match (
+            variable_of_class("FastAPI").or_else(|| variable_of_class("Starlette")),
+            variable_of_class("Flask"),
+        ) {
+            (Some(variable), _) => {
+                format!("uvicorn {}", quote_path_for_shell(&import_path(variable)))
+            }
             (None, Some(variable)) => {
-                format!("flask --app {} run", quote_path_for_shell(&named(variable)))
+                format!("flask --app {} run", quote_path_for_shell(&import_path(variable)))
             }
             (None, None) => return None,
         };
         Some(format!("{} -m {server} --host \"$HOST\" --port \"$PORT\"", launch.python))
     }
 
-    fn find_script_by_subcommand(&self, job: ScriptPurpose) -> Option<Script> {
-        let files =
-            self.files.python().into_iter().filter(|path| !is_auxiliary_file(path)).take(READ_MAX);
+    fn find_script_by_subcommand(&self, purpose: ScriptPurpose) -> Option<Script> {
+        let files = self
+            .files
+            .python()
+            .into_iter()
+            .filter(|path| !is_auxiliary_file(path))
+            .take(SCRIPTS_READ_MAX);
         files
             .into_iter()
-            .find_map(|path| self.script_for_subcommand(job, path, read_text(self.root, path)?))
+            .find_map(|path| self.script_for_subcommand(purpose, path, read_text(self.root, path)?))
     }
 
     fn script_for_subcommand(
         &self,
-        job: ScriptPurpose,
+        purpose: ScriptPurpose,
         path: &str,
         text: String,
     ) -> Option<Script> {
-        let command = subcommands(&text).into_iter().find(|command| job.is_named(&command.name))?;
+        let command =
+            subcommands(&text).into_iter().find(|command| purpose.matches_name(&command.name))?;
         let launch = self.launch(path, &text, None)?;
-        Some(self.understood(path, text, launch, Some(command), &[]))
+        Some(self.analyse(path, text, launch, Some(command), &[]))
     }
 
-    fn main(&self) -> Option<Script> {
+    fn find_main_script(&self) -> Option<Script> {
         let files = self.files.python().into_iter().filter(|path| !is_auxiliary_file(path));
-        files.filter(|path| MAINS.contains(&stem(path))).find_map(|path| {
+        files.filter(|path| MAIN_SCRIPT_NAMES.contains(&stem(path))).find_map(|path| {
             let text = read_text(self.root, path)?;
             let launch = self.launch(path, &text, None)?;
-            let trains = TRAINS.iter().any(|sign| text.contains(sign));
-            trains.then(|| self.understood(path, text, launch, None, &[]))
+            let trains_model = TRAINING_MARKERS.iter().any(|marker| text.contains(marker));
+            trains_model.then(|| self.analyse(path, text, launch, None, &[]))
         })
     }
 
@@ -235,20 +265,24 @@ impl<'a> ScriptFinder<'a> {
         if !is_library(text) {
             return Some(launch.command());
         }
-        let named = || {
+
+        let declared_entry_point = || {
             self.invocations
                 .iter()
-                .filter(|invocations| invocations.script == path)
-                .find_map(|invocations| invocations.function.as_deref())
+                .filter(|invocation| invocation.script == path)
+                .find_map(|invocation| invocation.function.as_deref())
         };
-        let function = function.or_else(named).filter(|_| launch.is_importable())?;
+        if !launch.is_importable() {
+            return None;
+        }
+        let function = function.or_else(declared_entry_point)?;
         let (python, module) = (&launch.python, &launch.module);
         Some(format!("{python} -c \"from {module} import {function}; {function}()\""))
     }
 
     /// Analyses a script with the given `arguments`. If there are none, uses those of its shortest
     /// documented invocation as an example.
-    fn understood(
+    fn analyse(
         &self,
         path: &str,
         text: String,
@@ -258,23 +292,21 @@ impl<'a> ScriptFinder<'a> {
     ) -> Script {
         let name =
             command.as_ref().map(|command| command.name.clone()).filter(|name| !name.is_empty());
-        let fits = |invocations: &&DocumentedCommand| {
-            invocations.script == path
-                && (name.is_none() || invocations.arguments.first() == name.as_ref())
-                && !invocations
-                    .arguments
-                    .iter()
-                    .any(|word| matches!(word.as_str(), "--help" | "-h"))
+        let is_usable_example = |invocation: &&DocumentedCommand| {
+            invocation.script == path
+                && (name.is_none() || invocation.arguments.first() == name.as_ref())
+                && !invocation.arguments.iter().any(|word| matches!(word.as_str(), "--help" | "-h"))
         };
         let invocations = self
             .invocations
             .iter()
-            .filter(fits)
-            .map(|invocations| invocations.arguments.as_slice());
+            .filter(is_usable_example)
+            .map(|invocation| invocation.arguments.as_slice());
+
         let is_example = arguments.is_empty();
         let mut arguments = match arguments {
             [] => invocations.min_by_key(|arguments| arguments.len()).unwrap_or_default(),
-            given => given,
+            explicit => explicit,
         };
         if let Some(name) = &name {
             launch = format!("{launch} {name}");
@@ -291,15 +323,17 @@ fn stem(path: &str) -> &str {
 /// Returns whether a file is a test, an example or configuration rather than part of the workflow.
 pub(crate) fn is_auxiliary_file(path: &str) -> bool {
     let stem = stem(path);
-    folder_of(path).split('/').any(|folder| ASIDE.contains(&folder) || folder.starts_with('.'))
+    folder_of(path)
+        .split('/')
+        .any(|folder| AUXILIARY_DIRS.contains(&folder) || folder.starts_with('.'))
         || stem.starts_with("test_")
         || stem.ends_with("_test")
 }
 
 /// Returns whether a file contains only definitions, so that running it would do nothing.
 fn is_library(text: &str) -> bool {
-    let (defines, does) = top_level_statements(text);
-    defines && !does
+    let (has_definitions, has_effects) = top_level_statements(text);
+    has_definitions && !has_effects
 }
 
 /// Returns whether a file only assigns values, as a configuration in Python does. A file with the
@@ -313,26 +347,32 @@ fn top_level_statements(text: &str) -> (bool, bool) {
     if text.contains("__name__ ==") || text.contains("__name__==") {
         return (false, true);
     }
-    let (mut defines, mut does, mut quoted) = (false, false, false);
+
+    let (mut has_definitions, mut has_effects) = (false, false);
+    let mut in_docstring = false;
     for line in text.lines() {
-        let marks = line.matches("\"\"\"").count() + line.matches("'''").count();
-        let was_quoted = quoted;
-        quoted ^= marks % 2 == 1;
-        if was_quoted || marks > 0 || !line.starts_with(|c: char| c.is_alphabetic() || c == '_') {
+        let triple_quotes = line.matches("\"\"\"").count() + line.matches("'''").count();
+        let was_in_docstring = in_docstring;
+        in_docstring ^= triple_quotes % 2 == 1;
+        if was_in_docstring
+            || triple_quotes > 0
+            || !line.starts_with(|c: char| c.is_alphabetic() || c == '_')
+        {
             continue;
         }
+
         let word = line
             .split(|c: char| !c.is_alphanumeric() && c != '_' && c != '.')
             .next()
             .unwrap_or_default();
         match word {
-            "def" | "class" | "async" => defines = true,
+            "def" | "class" | "async" => has_definitions = true,
             "import" | "from" | "if" | "try" | "except" | "else" | "elif" | "finally" => {}
-            "for" | "while" | "with" => does = true,
-            _ => does |= line[word.len()..].starts_with('('),
+            "for" | "while" | "with" => has_effects = true,
+            _ => has_effects |= line[word.len()..].starts_with('('),
         }
     }
-    (defines, does)
+    (has_definitions, has_effects)
 }
 
 #[cfg(test)]

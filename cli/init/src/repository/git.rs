@@ -6,37 +6,38 @@ use std::process::{Command, Stdio};
 /// Lists the paths that git ignores; directories end in `/`. Returns `None` outside a git
 /// repository.
 pub(super) fn ignored(root: &Path) -> Option<Vec<String>> {
-    others(root, "--ignored")
+    list_untracked(root, "--ignored")
 }
 
 /// Lists the paths that git neither tracks nor ignores; directories end in `/`.
 pub(super) fn untracked(root: &Path) -> Vec<String> {
-    others(root, "--no-empty-directory").unwrap_or_default()
+    list_untracked(root, "--no-empty-directory").unwrap_or_default()
 }
 
 /// Returns the default branch of `origin`, else `main` or `master` if it exists, else the current
 /// branch.
 pub(super) fn default_branch(root: &Path) -> Option<String> {
     let target = |name: &str, prefix: &str| {
-        let target = output(root, &["symbolic-ref", "--quiet", name])?;
+        let target = run_git(root, &["symbolic-ref", "--quiet", name])?;
         target.trim_end().strip_prefix(prefix).map(str::to_owned)
     };
     let exists = |branch: &&str| {
-        output(root, &["show-ref", "--verify", &format!("refs/heads/{branch}")]).is_some()
+        run_git(root, &["show-ref", "--verify", &format!("refs/heads/{branch}")]).is_some()
     };
+
     target("refs/remotes/origin/HEAD", "refs/remotes/origin/")
         .or_else(|| ["main", "master"].into_iter().find(exists).map(str::to_owned))
         .or_else(|| target("HEAD", "refs/heads/"))
 }
 
-fn others(root: &Path, filter: &str) -> Option<Vec<String>> {
+fn list_untracked(root: &Path, filter: &str) -> Option<Vec<String>> {
     let arguments = ["ls-files", "--others", filter, "--exclude-standard", "--directory", "-z"];
-    let text = output(root, &arguments)?;
+    let text = run_git(root, &arguments)?;
     Some(text.split('\0').filter(|path| !path.is_empty()).map(str::to_owned).collect())
 }
 
 /// Runs git and returns its output, or `None` if it fails.
-fn output(root: &Path, arguments: &[&str]) -> Option<String> {
+fn run_git(root: &Path, arguments: &[&str]) -> Option<String> {
     let output = Command::new("git")
         .arg("-C")
         .arg(root)

@@ -24,25 +24,30 @@ const TEXT_BYTES_MAX: u64 = 1 << 20;
 pub(super) fn invocations(root: &Path, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let read = |names: &[&str]| {
         let path = names.iter().map(|name| root.join(name)).find(|path| path.is_file())?;
-        let small = path.metadata().is_ok_and(|metadata| metadata.len() <= TEXT_BYTES_MAX);
-        small.then(|| fs_err::read(&path).ok()).flatten()
+        let is_small = path.metadata().is_ok_and(|metadata| metadata.len() <= TEXT_BYTES_MAX);
+        is_small.then(|| fs_err::read(&path).ok()).flatten()
     };
     let text = |names: &[&str]| {
         String::from_utf8_lossy(&read(names).unwrap_or_default()).replace("\\\n", " ")
     };
+
     let mut invocations =
         parse_makefile_commands(&text(&["Makefile", "makefile", "GNUmakefile"]), files);
     invocations.extend(parse_pyproject_scripts(&text(&["pyproject.toml"]), files));
-    invocations.extend(of_text(&text(&["README.md", "README.rst", "README.txt", "README"]), files));
+    invocations.extend(parse_readme_commands(
+        &text(&["README.md", "README.rst", "README.txt", "README"]),
+        files,
+    ));
     invocations
 }
 
 fn parse_makefile_commands(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
-    let (mut invocations, mut target) = (Vec::new(), "");
+    let mut invocations = Vec::new();
+    let mut target = "";
     for line in text.lines() {
         match line.strip_prefix('\t') {
             Some(recipe) => invocations.extend(recipe.split("&&").filter_map(|part| {
-                command(part.trim_start_matches(['@', '-', ' ']), target, files)
+                parse_python_command(part.trim_start_matches(['@', '-', ' ']), target, files)
             })),
             None if line.contains(':') && !line.contains('=') => {
                 target = line.split(':').next().unwrap_or_default().trim();
@@ -56,8 +61,11 @@ fn parse_makefile_commands(text: &str, files: &RepositoryFiles) -> Vec<Documente
 /// Extracts `[project.scripts]` or `[tool.poetry.scripts]`.
 fn parse_pyproject_scripts(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let table: toml::Table = toml::from_str(text).unwrap_or_default();
-    let at = |path: &[&str]| path.iter().try_fold(&table, |table, key| table.get(*key)?.as_table());
-    let scripts = at(&["project", "scripts"]).or_else(|| at(&["tool", "poetry", "scripts"]));
+    let table_at =
+        |path: &[&str]| path.iter().try_fold(&table, |table, key| table.get(*key)?.as_table());
+    let scripts =
+        table_at(&["project", "scripts"]).or_else(|| table_at(&["tool", "poetry", "scripts"]));
+
     let invocations = scripts.into_iter().flatten().filter_map(|(name, value)| {
         let (module, function) = value.as_str()?.split_once(':')?;
         let script = files.module(module)?;
@@ -68,38 +76,49 @@ fn parse_pyproject_scripts(text: &str, files: &RepositoryFiles) -> Vec<Documente
 }
 
 /// Extracts commands from the lines and backtick spans of a README.
-fn of_text(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
+fn parse_readme_commands(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
     let pieces = text.lines().flat_map(|line| line.split('`'));
     pieces
-        .filter_map(|piece| command(piece.trim().trim_start_matches(['$', '>', ' ']), "", files))
+        .filter_map(|piece| {
+            parse_python_command(piece.trim().trim_start_matches(['$', '>', ' ']), "", files)
+        })
         .collect()
 }
 
 /// Parses `… python [-m MODULE | FILE] ARGUMENTS`.
-fn command(line: &str, name: &str, files: &RepositoryFiles) -> Option<DocumentedCommand> {
+fn parse_python_command(
+    line: &str,
+    name: &str,
+    files: &RepositoryFiles,
+) -> Option<DocumentedCommand> {
     let words = words(line);
-    let python = |word: &String| {
+    let is_interpreter = |word: &String| {
         let word = word.rsplit('/').next().unwrap_or_default();
-        ["python", "$(PY", "${PY", "$PY"].iter().any(|begin| word.starts_with(begin))
+        ["python", "$(PY", "${PY", "$PY"].iter().any(|prefix| word.starts_with(prefix))
     };
     // The interpreter may follow a prefix such as `uv run` or `CUDA_VISIBLE_DEVICES=0`.
-    let at = words.iter().take(4).position(python)?;
-    let mut rest = words[at + 1..].iter().map(String::as_str).skip_while(|word| *word == "-u");
+    let interpreter_index = words.iter().take(4).position(is_interpreter)?;
+
+    let mut rest =
+        words[interpreter_index + 1..].iter().map(String::as_str).skip_while(|word| *word == "-u");
     let script = match rest.next()? {
         "-m" => files.module(rest.next()?)?,
         file => files.script(file)?,
     };
-    let ends = |word: &&str| {
+
+    let is_argument = |word: &&str| {
         !matches!(*word, "&&" | "||" | "|" | ";" | ">" | ">>" | "#" | "&")
             && !word.starts_with("2>")
     };
-    let arguments = rest.take_while(ends).map(str::to_owned).collect();
+    let arguments = rest.take_while(is_argument).map(str::to_owned).collect();
     Some(DocumentedCommand { script, function: None, arguments, name: name.to_owned() })
 }
 
 /// Splits a shell line into words, removing quotes.
 fn words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     for c in line.chars() {
         match quote {
             Some(open) if c == open => quote = None,
@@ -112,6 +131,7 @@ fn words(line: &str) -> Vec<String> {
             None => word.get_or_insert_default().push(c),
         }
     }
+
     words.extend(word);
     words
 }
@@ -153,6 +173,9 @@ mod tests {
         assert_eq!(shown(&invocations), ["churn-train:src/churn/train.py "]);
         assert_eq!(invocations[0].function.as_deref(), Some("main"));
         let text = "Run `python train.py lr=1` or\n\n    $ python3 tools/eval.py --x 1 # slow\n\npython is nice\n";
-        assert_eq!(shown(&of_text(text, &files())), [":train.py lr=1", ":tools/eval.py --x,1"]);
+        assert_eq!(
+            shown(&parse_readme_commands(text, &files())),
+            [":train.py lr=1", ":tools/eval.py --x,1"]
+        );
     }
 }

@@ -22,8 +22,8 @@ impl ScriptLaunch {
 
     /// Returns whether the module name is valid in an `import` statement.
     pub(super) fn is_importable(&self) -> bool {
-        let plain = |c: char| c.is_alphanumeric() || c == '_';
-        self.module.split('.').all(|part| !part.is_empty() && part.chars().all(plain))
+        let is_plain = |c: char| c.is_alphanumeric() || c == '_';
+        self.module.split('.').all(|part| !part.is_empty() && part.chars().all(is_plain))
     }
 }
 
@@ -37,6 +37,7 @@ pub(super) fn launch(
 ) -> ScriptLaunch {
     let folder = folder_of(path);
     let python = environment.interpreter();
+
     // A module inside a package must run with `-m`, or relative imports such as `from .x import y`
     // fail.
     let in_package = !folder.is_empty() && files.has(&joined(folder, "__init__.py"));
@@ -47,21 +48,23 @@ pub(super) fn launch(
         let module = module.trim_end_matches(".py").trim_end_matches("/__main__").replace('/', ".");
         (Some(source.to_owned()), format!("-m {}", quote_path_for_shell(&module)), module)
     } else {
-        let elsewhere = imports(text).filter_map(|module| files.module_source_dir(module, folder));
+        let import_dirs =
+            imports(text).filter_map(|module| files.module_source_dir(module, folder));
         let module = path.trim_end_matches(".py").replace('/', ".");
         (
-            elsewhere.into_iter().find(|source| source != folder),
+            import_dirs.into_iter().find(|source| source != folder),
             quote_path_for_shell(path).into_owned(),
             module,
         )
     };
+
     // `-m` already searches the working directory.
-    let found = match &source {
+    let is_on_path = match &source {
         None => true,
         Some(source) => source.is_empty() && is_module || environment.finds(source),
     };
-    let python = match (found, source) {
-        (false, Some(source)) => {
+    let python = match source {
+        Some(source) if !is_on_path => {
             let source = if source.is_empty() { "." } else { &source };
             format!(
                 "PYTHONPATH={}{} {python}",
@@ -74,13 +77,11 @@ pub(super) fn launch(
     ScriptLaunch { python, script, module }
 }
 
-/// Quotes a path as a single shell word, if necessary.
+/// Quotes a path as a single shell word, if necessary. Unlike `shell_quote_if_needed`, it quotes `%`
+/// and leaves an empty path empty.
 pub(crate) fn quote_path_for_shell(path: &str) -> Cow<'_, str> {
-    let plain = |c: char| c.is_alphanumeric() || "/._-+@,=:".contains(c);
-    match path.chars().all(plain) {
-        true => path.into(),
-        false => format!("'{}'", path.replace('\'', r"'\''")).into(),
-    }
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-+@,=:".contains(c);
+    if path.chars().all(is_plain) { path.into() } else { runyard_text::shell_quote(path).into() }
 }
 
 /// Returns the directory that contains the outermost package around `folder`.
@@ -89,6 +90,7 @@ fn package_source<'f>(folder: &'f str, files: &RepositoryFiles) -> &'f str {
     while !source.is_empty() && files.has(&joined(source, "__init__.py")) {
         source = folder_of(source);
     }
+
     // A package may lack `__init__.py`. `src` itself is not a package.
     if source == folder && !source.is_empty() {
         return if source == "src" || source.starts_with("src/") { "src" } else { "" };

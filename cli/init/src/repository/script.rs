@@ -42,32 +42,36 @@ const MODULES_MAX: usize = 40;
 
 /// Reads a repository file. Returns `None` if it is unreadable or too large.
 pub(crate) fn read_text(root: &Path, path: &str) -> Option<String> {
-    let full = root.join(path);
-    let small = full.metadata().is_ok_and(|m| m.is_file() && m.len() <= SCRIPT_BYTES_MAX);
-    let bytes = small.then(|| fs_err::read(&full).ok()).flatten()?;
+    let full_path = root.join(path);
+    let is_small = full_path
+        .metadata()
+        .is_ok_and(|metadata| metadata.is_file() && metadata.len() <= SCRIPT_BYTES_MAX);
+    let bytes = is_small.then(|| fs_err::read(&full_path).ok()).flatten()?;
     Some(String::from_utf8_lossy(&bytes).into())
 }
 
 impl Script {
-    /// Analyses a script, or one of its subcommands. `given` holds the arguments of a documented
+    /// Analyses a script, or one of its subcommands. `documented_args` holds the arguments of a documented
     /// invocation. If that is only an example, they just fill in the required options.
     pub(super) fn read(
-        search: &ScriptFinder<'_>,
+        finder: &ScriptFinder<'_>,
         path: &str,
         text: String,
         launch: String,
         command: Option<ScriptSubcommand>,
-        given: &[String],
+        documented_args: &[String],
         is_example: bool,
     ) -> Self {
-        let own = command.as_ref().map_or(text.as_str(), |command| body(&text, &command.function));
-        let modules = modules(search.root, search.files, path, &text);
-        let mut known = constants(&text);
+        let command_source =
+            command.as_ref().map_or(text.as_str(), |command| body(&text, &command.function));
+        let modules = modules(finder.root, finder.files, path, &text);
+        let mut path_constants = constants(&text);
         for module in &modules {
             for (name, value) in constants(module) {
-                known.entry(name).or_insert(value);
+                path_constants.entry(name).or_insert(value);
             }
         }
+
         let mut options = match &command {
             Some(command) => command.options.clone(),
             None => top_level_options(&text),
@@ -75,30 +79,34 @@ impl Script {
         if options.is_empty() && command.is_none() {
             options = arguments(&text);
         }
+
         let declared = options.clone();
-        let mut rest = tell(&mut options, given);
+        let mut passthrough_args = apply_arguments(&mut options, documented_args);
         if is_example {
-            rest.clear();
-            for (option, declared) in options.iter_mut().zip(declared).filter(|(_, d)| !d.required)
+            passthrough_args.clear();
+            for (option, declared) in
+                options.iter_mut().zip(declared).filter(|(_, declared)| !declared.required)
             {
                 *option = declared;
             }
         }
-        let given = if is_example { &[] } else { given };
-        let places = rest.windows(2).filter(|pair| {
+        let documented_args = if is_example { &[] } else { documented_args };
+
+        let output_arguments = passthrough_args.windows(2).filter(|pair| {
             pair[0].strip_prefix("--").is_some_and(is_output_option_name) && is_relative(&pair[1])
         });
-        let lent = places.map(|pair| pair[1].clone()).collect();
+        let indirect_writes = output_arguments.map(|pair| pair[1].clone()).collect();
         let mut script = Self {
             path: path.to_owned(),
-            launch: [vec![launch], rest].concat().join(" "),
+            launch: [vec![launch], passthrough_args].concat().join(" "),
             literals: strings(&text).into_iter().collect(),
-            writes: writes(own, &known),
-            reads: reads(own, &known),
-            lent,
-            text: own.to_owned(),
+            writes: writes(command_source, &path_constants),
+            reads: reads(command_source, &path_constants),
+            lent: indirect_writes,
+            text: command_source.to_owned(),
             options,
         };
+
         // Values from a documented invocation do not appear in the script's source, so add them.
         script.literals.extend(script.options.iter().filter_map(|option| match &option.default {
             Some(PyValue::Text(text)) if option.told => Some(text.clone()),
@@ -106,13 +114,14 @@ impl Script {
         }));
         for module in &modules {
             script.literals.extend(strings(module));
-            script.lent.extend(writes(module, &known));
-            script.reads.extend(reads(module, &known));
+            script.lent.extend(writes(module, &path_constants));
+            script.reads.extend(reads(module, &path_constants));
         }
         // A path that is joined from several literals counts as mentioned too.
         script.literals.extend(script.reads.iter().cloned());
-        script.lent.extend(trainer_output_dir(own));
-        let configured = config::of(search.root, search.files, &script, &text, given);
+        script.lent.extend(trainer_output_dir(command_source));
+
+        let configured = config::of(finder.root, finder.files, &script, &text, documented_args);
         script.lent.extend(configured.written);
         script.literals.extend(configured.paths);
         script
@@ -138,39 +147,42 @@ impl Script {
     }
 }
 
-/// Applies the values in `given` as option defaults. If the script's options are unknown, returns
+/// Applies the values in `documented_args` as option defaults. If the script's options are unknown, returns
 /// the arguments to pass through unchanged, such as Hydra overrides.
-fn tell(options: &mut [ScriptOption], given: &[String]) -> Vec<String> {
-    let tame = |word: &str| {
+fn apply_arguments(options: &mut [ScriptOption], documented_args: &[String]) -> Vec<String> {
+    let is_plain = |word: &str| {
         !word.is_empty()
             && word.chars().all(|c| c.is_ascii_alphanumeric() || "_-./=+,:".contains(c))
     };
     if options.is_empty() {
-        let all = given.iter().all(|word| tame(word));
-        return if all { given.to_vec() } else { Vec::new() };
+        let are_all_plain = documented_args.iter().all(|word| is_plain(word));
+        return if are_all_plain { documented_args.to_vec() } else { Vec::new() };
     }
-    let mut places = options
+
+    let mut positional_indices = options
         .iter()
         .enumerate()
-        .filter(|(_, o)| o.flag.is_empty())
-        .map(|(at, _)| at)
+        .filter(|(_, option)| option.flag.is_empty())
+        .map(|(index, _)| index)
         .collect::<Vec<_>>()
         .into_iter();
-    let mut words = given.iter().peekable();
+    let mut words = documented_args.iter().peekable();
     while let Some(word) = words.next() {
-        let (at, value) = match word.strip_prefix('-') {
-            None => (places.next(), Some(word.as_str())),
+        let (index, value) = match word.strip_prefix('-') {
+            None => (positional_indices.next(), Some(word.as_str())),
             Some(_) => {
-                let (flag, value) =
-                    word.split_once('=').map_or((word.as_str(), None), |(f, v)| (f, Some(v)));
-                let at = options.iter().position(|option| option.flag == flag);
-                let switch = at.is_some_and(|at| options[at].switch);
+                let (flag, value) = word
+                    .split_once('=')
+                    .map_or((word.as_str(), None), |(flag, value)| (flag, Some(value)));
+                let index = options.iter().position(|option| option.flag == flag);
+                let is_switch = index.is_some_and(|index| options[index].switch);
                 let next = || words.next_if(|next| !next.starts_with('-')).map(String::as_str);
-                (at, if switch { None } else { value.or_else(next) })
+                (index, if is_switch { None } else { value.or_else(next) })
             }
         };
-        if let (Some(at), Some(value)) = (at, value.filter(|value| tame(value))) {
-            let option = &mut options[at];
+
+        if let (Some(index), Some(value)) = (index, value.filter(|value| is_plain(value))) {
+            let option = &mut options[index];
             let literal = match option.kind {
                 OptionType::Int => value.parse().map(PyValue::Int).ok(),
                 OptionType::Float => value.parse().map(PyValue::Float).ok(),
@@ -180,7 +192,9 @@ fn tell(options: &mut [ScriptOption], given: &[String]) -> Vec<String> {
             if let Some(literal) =
                 literal.filter(|literal| Some(literal) != option.default.as_ref())
             {
-                (option.default, option.required, option.told) = (Some(literal), false, true);
+                option.default = Some(literal);
+                option.required = false;
+                option.told = true;
             }
         }
     }
@@ -191,13 +205,13 @@ fn tell(options: &mut [ScriptOption], given: &[String]) -> Vec<String> {
 fn modules(root: &Path, files: &RepositoryFiles, path: &str, text: &str) -> Vec<String> {
     let mut seen: BTreeSet<String> = BTreeSet::from([path.to_owned()]);
     let mut texts: Vec<String> = Vec::new();
-    let mut todo = resolve_imported_files(files, folder_of(path), text);
-    while let Some(path) = todo.pop() {
+    let mut pending = resolve_imported_files(files, folder_of(path), text);
+    while let Some(path) = pending.pop() {
         if texts.len() == MODULES_MAX || !seen.insert(path.clone()) {
             continue;
         }
         let Some(text) = read_text(root, &path) else { continue };
-        todo.extend(resolve_imported_files(files, folder_of(&path), &text));
+        pending.extend(resolve_imported_files(files, folder_of(&path), &text));
         texts.push(text);
     }
     texts
@@ -205,19 +219,21 @@ fn modules(root: &Path, files: &RepositoryFiles, path: &str, text: &str) -> Vec<
 
 /// Resolves `import a.b` and `from a import b` to repository files.
 fn resolve_imported_files(files: &RepositoryFiles, folder: &str, text: &str) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut imported_files = Vec::new();
     for line in text.lines().map(str::trim_start) {
         let (module, names) = match (line.strip_prefix("import "), line.strip_prefix("from ")) {
             (Some(module), _) => (module, ""),
             (_, Some(rest)) => rest.split_once(" import ").unwrap_or((rest, "")),
             _ => continue,
         };
+
         let module = module.split([' ', ',', ';', '#']).next().unwrap_or_default();
         let relative = module.trim_start_matches('.');
         let mut base = folder;
         for _ in 1..module.len() - relative.len() {
             base = folder_of(base);
         }
+
         let path = relative.replace('.', "/");
         let names = names
             .split([',', '(', ')'])
@@ -229,17 +245,17 @@ fn resolve_imported_files(files: &RepositoryFiles, folder: &str, text: &str) -> 
                 .collect::<Vec<_>>()
                 .join("/");
             let candidates = [base, "", "src"].map(|source| joined(source, &format!("{path}.py")));
-            found.extend(candidates.into_iter().find(|path| files.has(path)));
+            imported_files.extend(candidates.into_iter().find(|path| files.has(path)));
         }
     }
-    found
+    imported_files
 }
 
 /// Returns the paths passed to calls that read a file.
-fn reads(text: &str, known: &BTreeMap<String, String>) -> Vec<String> {
+fn reads(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<String> {
     let calls = calls(text);
-    let read = calls.iter().filter_map(|call| {
-        let reads = match call.method() {
+    let paths = calls.iter().filter_map(|call| {
+        let is_read = match call.method() {
             "open" => !opens_to_write(call),
             "load"
             | "loadtxt"
@@ -249,17 +265,17 @@ fn reads(text: &str, known: &BTreeMap<String, String>) -> Vec<String> {
             | "load_model"
             | "from_pretrained"
             | "load_from_checkpoint" => true,
-            "read_text" | "read_bytes" => return receiver(call, known),
+            "read_text" | "read_bytes" => return receiver(call, path_constants),
             method => method.starts_with("read_"),
         };
-        let first = call.positional.first().and_then(|first| path(first, known));
-        reads.then(|| first.or_else(|| receiver(call, known))).flatten()
+        let first = call.positional.first().and_then(|first| path(first, path_constants));
+        is_read.then(|| first.or_else(|| receiver(call, path_constants))).flatten()
     });
-    read.collect()
+    paths.collect()
 }
 
 /// Returns the relative paths passed to calls that write a file.
-fn writes(text: &str, known: &BTreeMap<String, String>) -> Vec<String> {
+fn writes(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<String> {
     let mut paths = Vec::new();
     for call in calls(text) {
         let second = || call.positional.get(1);
@@ -275,10 +291,13 @@ fn writes(text: &str, known: &BTreeMap<String, String>) -> Vec<String> {
             "open" if opens_to_write(&call) => call.positional.first(),
             _ => None,
         };
+
         let written = match call.method() {
-            "write_text" | "write_bytes" => receiver(&call, known),
-            "open" if opens_to_write(&call) && call.receiver.is_some() => receiver(&call, known),
-            _ => argument.and_then(|argument| path(argument, known)),
+            "write_text" | "write_bytes" => receiver(&call, path_constants),
+            "open" if opens_to_write(&call) && call.receiver.is_some() => {
+                receiver(&call, path_constants)
+            }
+            _ => argument.and_then(|argument| path(argument, path_constants)),
         };
         if let Some(path) = written
             && is_relative(&path)
@@ -291,21 +310,18 @@ fn writes(text: &str, known: &BTreeMap<String, String>) -> Vec<String> {
 }
 
 /// Returns the path that a method is called on, as in `Path("x").open()` or `OUT.write_text(…)`.
-fn receiver(call: &PyCall, known: &BTreeMap<String, String>) -> Option<String> {
+fn receiver(call: &PyCall, path_constants: &BTreeMap<String, String>) -> Option<String> {
     let variable =
-        call.name.rsplit_once('.').and_then(|(variable, _)| known.get(variable).cloned());
-    variable.or_else(|| path(call.receiver.as_ref()?, known))
+        call.name.rsplit_once('.').and_then(|(variable, _)| path_constants.get(variable).cloned());
+    variable.or_else(|| path(call.receiver.as_ref()?, path_constants))
 }
 
 /// Returns whether an `open` call has a write mode. The mode is the second argument, or the first
 /// for `Path.open`.
 fn opens_to_write(call: &PyCall) -> bool {
-    let mode = call.positional.get(1).or(call.keyword("mode")).or(
-        match call.name == "open" && call.receiver.is_none() {
-            true => None,
-            false => call.positional.first(),
-        },
-    );
+    let is_builtin = call.name == "open" && call.receiver.is_none();
+    let method_mode = if is_builtin { None } else { call.positional.first() };
+    let mode = call.positional.get(1).or(call.keyword("mode")).or(method_mode);
     matches!(mode, Some(PyValue::Text(mode)) if mode.len() <= 3 && mode.contains(['w', 'a', 'x']))
 }
 
@@ -359,10 +375,10 @@ pd.read_csv(Path("data") / "x.csv")
                     p.add_argument('--fast', action='store_true')\n";
         let mut options = top_level_options(text);
         let given = ["--fast", "in.csv", "--config=c.yaml", "--n", "$(N)"].map(str::to_owned);
-        assert!(tell(&mut options, &given).is_empty());
+        assert!(apply_arguments(&mut options, &given).is_empty());
         let told: Vec<_> =
             options.iter().filter(|o| o.told).map(|o| (o.name.as_str(), o.required)).collect();
         assert_eq!(told, [("data", false), ("config", false)]);
-        assert_eq!(tell(&mut [], &["model=resnet".to_owned()]), ["model=resnet"]);
+        assert_eq!(apply_arguments(&mut [], &["model=resnet".to_owned()]), ["model=resnet"]);
     }
 }

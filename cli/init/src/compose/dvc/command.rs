@@ -17,9 +17,9 @@ const PLAIN_PROGRAMS: &[&str] =
 
 /// Returns a stage's commands as DVC would run them, one per line.
 pub(super) fn literal(stage: &DvcStage) -> String {
-    let line =
+    let render_line =
         |parts: &Vec<CommandPart>| parts.iter().map(CommandPart::literal).collect::<String>();
-    stage.commands.iter().map(line).collect::<Vec<_>>().join("\n")
+    stage.commands.iter().map(render_line).collect::<Vec<_>>().join("\n")
 }
 
 fn variables(stage: &DvcStage) -> impl Iterator<Item = &DvcVariable> {
@@ -31,28 +31,34 @@ fn variables(stage: &DvcStage) -> impl Iterator<Item = &DvcVariable> {
 
 /// Returns whether the dotted key is `outer` or lies under it. An empty `outer` contains all keys.
 fn is_under(key: &str, outer: &str) -> bool {
-    outer.is_empty() || key.strip_prefix(outer).is_some_and(|r| r.is_empty() || r.starts_with('.'))
+    outer.is_empty()
+        || key.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 impl DvcImporter<'_> {
     /// Returns the repository's Python files that a stage's commands name or that it depends on.
     pub(super) fn scripts(&self, stage: &DvcStage) -> BTreeSet<String> {
-        let (text, files) = (literal(stage), &self.repository.files);
+        let text = literal(stage);
+        let files = &self.repository.files;
         let words: Vec<&str> =
             text.split(|c: char| c.is_whitespace() || "=;&|<>()'\"".contains(c)).collect();
+
         let paths = words.iter().filter_map(|word| resolve(&stage.folder, word));
         let modules = words.windows(2).filter(|pair| pair[0] == "-m").filter_map(|pair| {
-            let nearby = resolve(&stage.folder, &format!("{}.py", pair[1].replace('.', "/")));
-            nearby.filter(|path| files.has(path)).or_else(|| files.module(pair[1]))
+            let in_stage_folder =
+                resolve(&stage.folder, &format!("{}.py", pair[1].replace('.', "/")));
+            in_stage_folder.filter(|path| files.has(path)).or_else(|| files.module(pair[1]))
         });
-        let all = paths.chain(modules).chain(stage.dependencies.iter().cloned());
-        all.filter_map(|path| files.script(&path)).collect()
+
+        let candidates = paths.chain(modules).chain(stage.dependencies.iter().cloned());
+        candidates.filter_map(|path| files.script(&path)).collect()
     }
 
     /// Returns whether a stage runs only Python scripts of the repository and plain file commands.
     pub(super) fn is_transparent(&self, stage: &DvcStage) -> bool {
-        let (text, files) = (literal(stage), &self.repository.files);
-        let is_known = |command: &str| {
+        let text = literal(stage);
+        let files = &self.repository.files;
+        let is_transparent_command = |command: &str| {
             let words = command.split_whitespace().filter(|word| *word != "-u");
             match words.skip_while(|word| word.contains('=')).take(3).collect::<Vec<_>>()[..] {
                 [] => true,
@@ -63,7 +69,9 @@ impl DvcImporter<'_> {
                 [program, ..] => PLAIN_PROGRAMS.contains(&program),
             }
         };
-        !text.contains(['$', '`', '*']) && text.split(['\n', ';', '&', '|']).all(is_known)
+
+        !text.contains(['$', '`', '*'])
+            && text.split(['\n', ';', '&', '|']).all(is_transparent_command)
     }
 
     /// Chooses the variables that become parameters: those that reach the stages only through their
@@ -71,51 +79,67 @@ impl DvcImporter<'_> {
     /// file, or not the paths of the inputs and outputs.
     pub(super) fn choose_params(&self) -> Vec<(DvcVariable, ScriptOption)> {
         let stages = &self.project.stages;
-        let fixed: BTreeSet<&String> = stages.iter().flat_map(|stage| &stage.fixed_keys).collect();
-        let listed: BTreeSet<_> = stages.iter().flat_map(|stage| &stage.file_params).collect();
+        let fixed_keys: BTreeSet<&String> =
+            stages.iter().flat_map(|stage| &stage.fixed_keys).collect();
+        let file_params: BTreeSet<_> = stages.iter().flat_map(|stage| &stage.file_params).collect();
+
         let mut candidates: Vec<(&DvcVariable, bool)> = Vec::new();
         for stage in stages {
-            let sources = self.scripts(stage).into_iter().filter_map(|p| read_text(self.root, &p));
+            let sources =
+                self.scripts(stage).into_iter().filter_map(|path| read_text(self.root, &path));
             let command = literal(stage);
             let source = sources.collect::<String>() + &command;
+
             for variable in variables(stage).filter(|variable| variable.shared) {
-                let known = candidates.iter().position(|(known, _)| *known == variable);
-                if known.is_none() && candidates.len() == PARAMS_MAX {
+                let existing_index =
+                    candidates.iter().position(|(candidate, _)| *candidate == variable);
+                if existing_index.is_none() && candidates.len() == PARAMS_MAX {
                     continue;
                 }
-                let is_read = variable.file.as_ref().is_some_and(|file| {
+
+                let is_read_from_file = variable.file.as_ref().is_some_and(|file| {
                     let name = file.rsplit('/').next().unwrap_or_default();
-                    listed.iter().any(|(path, key)| path == file && is_under(&variable.key, key))
+                    file_params
+                        .iter()
+                        .any(|(path, key)| path == file && is_under(&variable.key, key))
                         || stages.iter().any(|stage| stage.dependencies.contains(file))
                         || source.contains(name)
                         || source.contains("params_show")
                 });
-                let usable = !is_read
-                    && !fixed.iter().any(|key| is_under(&variable.key, key))
+                let is_usable = !is_read_from_file
+                    && !fixed_keys.iter().any(|key| is_under(&variable.key, key))
                     && !self.names_path(stage, &variable.value)
                     // Quoting works differently in a here-document or a substitution.
-                    && !["<<", "$(", "`"].iter().any(|sign| command.contains(sign));
-                match known {
-                    Some(index) => candidates[index].1 &= usable,
-                    None => candidates.push((variable, usable)),
+                    && !["<<", "$(", "`"].iter().any(|syntax| command.contains(syntax));
+
+                match existing_index {
+                    Some(index) => candidates[index].1 &= is_usable,
+                    None => candidates.push((variable, is_usable)),
                 }
             }
         }
-        let mut taken = BTreeSet::new();
-        let usable = candidates.into_iter().filter(|(_, usable)| *usable);
-        usable.filter_map(|(one, _)| Some((one.clone(), parameter(one, &mut taken)?))).collect()
+
+        let mut taken_names = BTreeSet::new();
+        candidates
+            .into_iter()
+            .filter(|(_, is_usable)| *is_usable)
+            .filter_map(|(variable, _)| {
+                Some((variable.clone(), declare_parameter(variable, &mut taken_names)?))
+            })
+            .collect()
     }
 
     /// Returns whether a value is a word of one of the stage's paths, or the path of a file.
     fn names_path(&self, stage: &DvcStage, value: &DvcValue) -> bool {
         let DvcValue::Text(text) = value else { return false };
+
         let mut paths = stage.dependencies.iter().chain(&stage.outputs);
         resolve(&stage.folder, text).is_some_and(|path| {
             self.repository.snapshot_contains(&path)
-                || paths.any(|known| {
-                    within(&path, known)
-                        || within(known, &path)
-                        || known.split(['/', '.']).any(|word| word == text)
+                || paths.any(|stage_path| {
+                    within(&path, stage_path)
+                        || within(stage_path, &path)
+                        || stage_path.split(['/', '.']).any(|word| word == text)
                 })
         })
     }
@@ -125,18 +149,19 @@ impl DvcImporter<'_> {
         let mut lines = Vec::new();
         // Git has no empty directories, and DVC's users may have created these by hand.
         let parents = stage.outputs.iter().map(|path| folder_of(path)).chain([&*stage.folder]);
-        let missing: BTreeSet<String> = parents
+        let missing_folders: BTreeSet<String> = parents
             .filter(|path| !path.is_empty() && !self.repository.files.has_folder(path))
             .filter(|path| !stage.outputs.iter().any(|output| within(path, output)))
             .map(shell_path)
             .collect();
-        if !missing.is_empty() {
-            lines.push(format!("mkdir -p {}", Vec::from_iter(missing).join(" ")));
+        if !missing_folders.is_empty() {
+            lines.push(format!("mkdir -p {}", Vec::from_iter(missing_folders).join(" ")));
         }
         if !stage.folder.is_empty() {
             lines.push(format!("cd {}", shell_path(&stage.folder)));
         }
-        let mut copied = BTreeSet::new();
+
+        let mut copied_variables = BTreeSet::new();
         for parts in &stage.commands {
             let mut line = String::new();
             for part in parts {
@@ -144,33 +169,39 @@ impl DvcImporter<'_> {
                     line.push_str(&part.literal());
                     continue;
                 };
-                match self.params.iter().find(|(known, _)| known == variable) {
+                match self.params.iter().find(|(chosen, _)| chosen == variable) {
                     Some((_, param)) => {
-                        line.push_str(&reference(&line, &param.name));
+                        line.push_str(&parameter_reference(&line, &param.name));
                         imported.params.push(param.clone());
                     }
                     None => {
                         line.push_str(&part.literal());
-                        copied.extend(variable.file.as_ref().map(|file| (file, &variable.key)));
+                        copied_variables
+                            .extend(variable.file.as_ref().map(|file| (file, &variable.key)));
                     }
                 }
             }
+
             // DVC gives each command its own shell and stops at the first failure, whereas `bash -e`
             // shares `cd` and variables, and carries on after a failure before `&&`.
             let is_simple = !line.contains(['&', '|', ';', '\n'])
-                && !["cd ", "export ", "source ", ". ", "! "].iter().any(|w| line.starts_with(w));
-            lines.push(
-                match (is_simple || stage.commands.len() == 1, line.contains(['#', '\n'])) {
-                    (true, _) => line,
-                    (false, true) => format!("(\n{line}\n)"),
-                    (false, false) => format!("( {line} )"),
-                },
-            );
+                && !["cd ", "export ", "source ", ". ", "! "]
+                    .iter()
+                    .any(|prefix| line.starts_with(prefix));
+            lines.push(if is_simple || stage.commands.len() == 1 {
+                line
+            } else if line.contains(['#', '\n']) {
+                format!("(\n{line}\n)")
+            } else {
+                format!("( {line} )")
+            });
         }
-        for (file, key) in copied {
+
+        for (file, key) in copied_variables {
             let text = format!("`{key}` is copied from {file}; change it in both places.");
             imported.line(&format!("# {}", yaml::comment(&text)));
         }
+
         let command = lines.join("\n");
         let fits_block = !command.contains(|c: char| c.is_control() && c != '\n')
             && !command.starts_with([' ', '\n']);
@@ -194,7 +225,10 @@ fn shell_path(path: &str) -> String {
 
 /// Declares the parameter for a variable. Returns `None` unless its value is one shell word, because
 /// DVC substitutes text that the shell then splits.
-fn parameter(variable: &DvcVariable, taken: &mut BTreeSet<String>) -> Option<ScriptOption> {
+fn declare_parameter(
+    variable: &DvcVariable,
+    taken_names: &mut BTreeSet<String>,
+) -> Option<ScriptOption> {
     let (kind, default) = match &variable.value {
         DvcValue::Bool(value) => (OptionType::Bool, PyValue::Bool(*value)),
         DvcValue::Int(value) => (OptionType::Int, PyValue::Int(*value)),
@@ -204,9 +238,10 @@ fn parameter(variable: &DvcVariable, taken: &mut BTreeSet<String>) -> Option<Scr
         }
         _ => return None,
     };
+
     Some(ScriptOption {
         flag: String::new(),
-        name: yaml::unique(&yaml::identifier(&variable.key, "param"), taken),
+        name: yaml::unique(&yaml::identifier(&variable.key, "param"), taken_names),
         kind,
         default: Some(default),
         required: false,
@@ -218,17 +253,19 @@ fn parameter(variable: &DvcVariable, taken: &mut BTreeSet<String>) -> Option<Scr
 }
 
 /// Returns the shell text that expands a parameter after `before`, which may end inside quotes.
-fn reference(before: &str, name: &str) -> String {
-    let (mut quote, mut escaped) = (None, false);
+fn parameter_reference(before: &str, name: &str) -> String {
+    let mut quote = None;
+    let mut is_escaped = false;
     for c in before.chars() {
         match (quote, c) {
-            _ if escaped => escaped = false,
-            (None | Some('"'), '\\') => escaped = true,
+            _ if is_escaped => is_escaped = false,
+            (None | Some('"'), '\\') => is_escaped = true,
             (None, '"' | '\'') => quote = Some(c),
             (Some(open), _) if c == open => quote = None,
             _ => {}
         }
     }
+
     let variable = format!("RUNYARD_PARAM_{}", variable_suffix(name));
     match quote {
         None => format!("\"${variable}\""),

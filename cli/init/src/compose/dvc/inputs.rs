@@ -26,24 +26,27 @@ impl DvcImporter<'_> {
     ) {
         // The source of each input, by its path. `None` is a file of the user.
         let mut inputs: BTreeMap<String, Option<String>> = BTreeMap::new();
-        let params = stage.file_params.iter().map(|(file, _)| file);
-        for dependency in stage.dependencies.iter().chain(params).collect::<BTreeSet<_>>() {
+        let param_files = stage.file_params.iter().map(|(file, _)| file);
+        for dependency in stage.dependencies.iter().chain(param_files).collect::<BTreeSet<_>>() {
             let (mut is_produced, mut has_outputs) = (false, false);
             for output in self.outputs.iter().filter(|output| output.stage != index) {
-                let contains = within(dependency, &output.path);
-                if contains || is_inside(&output.path, dependency) {
+                let contains_dependency = within(dependency, &output.path);
+                if contains_dependency || is_inside(&output.path, dependency) {
                     let source = format!("{}.{}", self.names[output.stage], output.name);
                     inputs.insert(output.path.clone(), Some(source));
-                    (is_produced, has_outputs) = (is_produced || contains, true);
+                    is_produced |= contains_dependency;
+                    has_outputs = true;
                 }
             }
             if is_produced {
                 continue;
             }
+
             let is_code = dependency.is_empty() || self.repository.snapshot_contains(dependency);
-            let files = match is_code || has_outputs {
-                true => self.data_inside(dependency),
-                false => BTreeSet::from([dependency.clone()]),
+            let files = if is_code || has_outputs {
+                self.data_inside(dependency)
+            } else {
+                BTreeSet::from([dependency.clone()])
             };
             if files.len() > FILES_MAX {
                 imported.gap(&format!(
@@ -57,15 +60,18 @@ impl DvcImporter<'_> {
                 inputs.entry(path).or_default();
             }
         }
+
         let paths: Vec<String> = inputs.keys().cloned().collect();
         inputs.retain(|path, _| !paths.iter().any(|outer| outer != path && within(path, outer)));
-        let (mut lines, mut names) = (Vec::new(), BTreeSet::new());
+
+        let mut lines = Vec::new();
+        let mut names = BTreeSet::new();
         for (path, source) in inputs {
             self.check_input(&path, source.is_none(), imported);
             let source = source.unwrap_or_else(|| format!("file:{path}"));
             let name = yaml::text(&yaml::allocate_unique_name(&path, &mut names));
-            let (source, at) = (yaml::text(&source), yaml::text(&path));
-            lines.push(format!("  {name}: {{ from: {source}, at: {at} }}"));
+            let (source, path) = (yaml::text(&source), yaml::text(&path));
+            lines.push(format!("  {name}: {{ from: {source}, at: {path} }}"));
         }
         if !lines.is_empty() {
             imported.line("inputs:");
@@ -84,8 +90,11 @@ impl DvcImporter<'_> {
         let ignored = self.repository.ignored.iter().map(|path| path.trim_end_matches('/'));
         let tracked = self.project.tracked.iter().map(String::as_str);
         let overlaps_output = |path: &&str| {
-            self.outputs.iter().any(|out| within(path, &out.path) || within(&out.path, path))
+            self.outputs
+                .iter()
+                .any(|output| within(path, &output.path) || within(&output.path, path))
         };
+
         tracked
             .chain(ignored.filter(|path| !is_hidden(path)))
             .filter(|path| is_inside(path, folder) && !overlaps_output(path))
@@ -95,24 +104,29 @@ impl DvcImporter<'_> {
 
     /// Records the gaps of an input.
     fn check_input(&self, path: &str, is_upload: bool, imported: &mut ImportedStage) {
-        let full = self.root.join(path);
-        let is_file = full.is_file() || self.project.file_outputs.iter().any(|file| file == path);
+        let full_path = self.root.join(path);
+        let is_file =
+            full_path.is_file() || self.project.file_outputs.iter().any(|file| file == path);
         if is_file && std::path::Path::new(path).extension().is_none() {
             imported.gap(&format!(
                 "the file `{path}` has no extension, so it arrives inside a directory of that name: give it \
                  an extension"
             ));
         }
+
         if !is_upload {
             return;
         }
         imported.uploads.push(path.to_owned());
-        if full.exists() {
+        if full_path.exists() {
             return;
         }
-        imported.gap(&match self.project.tracked.iter().any(|data| within(path, data)) {
-            true => format!("DVC tracks `{path}`, but it is not here: run `dvc pull`"),
-            false => format!("`{path}` does not exist, and no imported stage writes it: create it"),
+
+        let is_tracked = self.project.tracked.iter().any(|data| within(path, data));
+        imported.gap(&if is_tracked {
+            format!("DVC tracks `{path}`, but it is not here: run `dvc pull`")
+        } else {
+            format!("`{path}` does not exist, and no imported stage writes it: create it")
         });
     }
 }

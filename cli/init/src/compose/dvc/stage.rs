@@ -76,20 +76,25 @@ pub(super) struct DvcImporter<'a> {
 
 impl<'a> DvcImporter<'a> {
     pub(super) fn new(project: &'a DvcProject, repository: &'a Repository, root: &'a Path) -> Self {
-        let (mut names, mut outputs, mut taken) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut names = Vec::new();
+        let mut outputs = Vec::new();
+        let mut taken_stage_names = BTreeSet::new();
         for (index, stage) in project.stages.iter().enumerate() {
             // A dot separates the stage from the output in a reference.
             let name = yaml::identifier(&stage.name.replace('.', "_"), "stage");
-            names.push(yaml::unique(&name, &mut taken));
-            let mut taken = BTreeSet::new();
-            for (at, path) in stage.outputs.iter().enumerate() {
-                let is_nested = stage.outputs.iter().any(|one| one != path && within(path, one));
-                if !is_nested && !stage.outputs[..at].contains(path) {
-                    let name = yaml::allocate_unique_name(path, &mut taken);
+            names.push(yaml::unique(&name, &mut taken_stage_names));
+
+            let mut taken_output_names = BTreeSet::new();
+            for (position, path) in stage.outputs.iter().enumerate() {
+                let is_nested =
+                    stage.outputs.iter().any(|outer| outer != path && within(path, outer));
+                if !is_nested && !stage.outputs[..position].contains(path) {
+                    let name = yaml::allocate_unique_name(path, &mut taken_output_names);
                     outputs.push(NamedOutput { stage: index, name, path: path.clone() });
                 }
             }
         }
+
         let mut importer = Self { project, repository, root, names, outputs, params: Vec::new() };
         importer.params = importer.choose_params();
         importer
@@ -101,17 +106,23 @@ impl<'a> DvcImporter<'a> {
         let scripts: BTreeSet<String> =
             stages.iter().flat_map(|stage| self.scripts(stage)).collect();
         let code = CodeIndex::new(self.root, &self.repository.files, &scripts, &[]);
-        stages.iter().enumerate().map(|(index, stage)| self.stage(index, stage, &code)).collect()
+        stages
+            .iter()
+            .enumerate()
+            .map(|(index, stage)| self.import_stage(index, stage, &code))
+            .collect()
     }
 
-    fn stage(&self, index: usize, stage: &DvcStage, code: &CodeIndex) -> ImportedStage {
-        let (scripts, command) = (self.scripts(stage), command::literal(stage));
+    fn import_stage(&self, index: usize, stage: &DvcStage, code: &CodeIndex) -> ImportedStage {
+        let scripts = self.scripts(stage);
+        let command = command::literal(stage);
         let mut imported = ImportedStage {
             name: self.names[index].clone(),
             enabled: true,
             uses_python: command.contains("python") || !scripts.is_empty(),
             ..ImportedStage::default()
         };
+
         stage.untranslated.iter().for_each(|message| imported.gap(message));
         for line in stage.description.iter().flat_map(|text| text.lines()) {
             imported.line(&format!("# {}", yaml::comment(line)));
@@ -119,6 +130,7 @@ impl<'a> DvcImporter<'a> {
         self.write_command(stage, &mut imported);
         self.write_inputs(index, stage, &mut imported);
         self.write_outputs(index, &mut imported);
+
         for script in &scripts {
             let text = read_text(self.root, script).unwrap_or_default();
             let advice = saving::checkpoint_advice(script, &text, &[]);
@@ -140,13 +152,14 @@ impl<'a> DvcImporter<'a> {
                 None => {}
             }
         }
-        let mut needed = scripts;
-        needed.extend(stage.dependencies.iter().cloned());
-        needed.extend(stage.file_params.iter().map(|(file, _)| file.clone()));
+
+        let mut needed_paths = scripts;
+        needed_paths.extend(stage.dependencies.iter().cloned());
+        needed_paths.extend(stage.file_params.iter().map(|(file, _)| file.clone()));
         if stage.always_changed {
             imported.line("cache: false");
         } else if self.is_transparent(stage)
-            && let Some(patterns) = code.patterns(&needed, &command)
+            && let Some(patterns) = code.patterns(&needed_paths, &command)
         {
             imported.line(&yaml::code(&patterns));
         }
@@ -158,6 +171,7 @@ impl<'a> DvcImporter<'a> {
         if outputs.peek().is_some() {
             imported.line("outputs:");
         }
+
         for output in outputs {
             let artifact = self.project.artifacts.iter().find(|(path, _)| *path == output.path);
             let (name, path) = (yaml::text(&output.name), yaml::text(&output.path));

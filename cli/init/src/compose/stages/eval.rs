@@ -3,43 +3,52 @@
 use super::super::{THREE_LINES, yaml};
 use super::metric;
 use super::results::{self, ResultsLocation};
-use super::{OUT, PipelineComposer, ResultsFormat, quoted};
+use super::{OUT, PipelineComposer, ResultsFormat};
 use crate::repository::Script;
 use crate::role::{OptionRole, role};
 
 impl PipelineComposer<'_> {
     pub(super) fn eval(&mut self, script: &Script) {
         self.stage = "eval";
-        let takes = script.options.iter().find(|option| role(option, false) == OptionRole::Model);
+        let model_option =
+            script.options.iter().find(|option| role(option, false) == OptionRole::Model);
         let folder = self.model.clone().unwrap_or_else(|| OUT.into());
         let mut line = self.command(script, false);
-        let (mut at, mut before) = (String::new(), String::new());
-        match takes {
+        let mut model_destination = String::new();
+        let mut command_prefix = String::new();
+        match model_option {
             Some(option) => line.give(script, option, &self.model_path(script, option, &folder)),
             // The script hard-codes the model's path, so the model is placed there.
             None if folder == OUT && !script.mentions(OUT) => {
-                before = "cp -r \"$RUNYARD_INPUT_MODEL\"/. . && ".to_owned();
+                command_prefix = "cp -r \"$RUNYARD_INPUT_MODEL\"/. . && ".to_owned();
             }
-            None => at = folder,
+            None => model_destination = folder,
         }
-        let ResultsLocation { pattern: results, rows, make } = results::handed(script, &mut line);
-        if let Some(folder) = make {
-            before.push_str(&format!("mkdir -p {folder} && "));
+
+        let ResultsLocation { pattern: results, rows: results_format, make: folder_to_create } =
+            results::handed(script, &mut line);
+        if let Some(folder) = folder_to_create {
+            command_prefix.push_str(&format!("mkdir -p {folder} && "));
         }
-        let command = format!("{before}{}", line.text(script));
-        self.rows = rows;
+        let command = format!("{command_prefix}{}", line.text(script));
+        self.rows = results_format;
+
         self.line("\n  eval:");
-        let input = match at.as_str() {
+        let input = match model_destination.as_str() {
             "" => "train.model".to_owned(),
-            at => format!("{{ from: train.model, at: {} }}", yaml::text(at)),
+            model_destination => {
+                format!("{{ from: train.model, at: {} }}", yaml::text(model_destination))
+            }
         };
         self.line("    # This stage can also evaluate any other version of the model.");
         self.line(&format!("    evaluates: {{ model: {input} }}"));
-        self.line(&format!("    run: {}", quoted(&command)));
+        self.line(&format!("    run: {}", yaml::command(&command)));
         self.inputs(script);
         self.write_code(script, &command);
-        let columns = metric::column_mapping(script).filter(|_| rows == ResultsFormat::Examples);
-        if let Some(columns) = columns {
+
+        if results_format == ResultsFormat::Examples
+            && let Some(columns) = metric::column_mapping(script)
+        {
             self.gap(4, &format!("check the guessed columns of the results: {columns}"));
             self.line("    results:");
             if let Some(results) = &results {
@@ -48,11 +57,12 @@ impl PipelineComposer<'_> {
             self.line(&format!("      columns: {{ {columns} }}"));
             return;
         }
+
         match results {
             Some(results) => self.line(&format!("    results: {}", yaml::text(&results))),
             // The script writes to `$RUNYARD_RESULTS`. A stage with `evaluates:` needs no
             // `results:` key for that.
-            None if rows == ResultsFormat::Examples => {}
+            None if results_format == ResultsFormat::Examples => {}
             None => {
                 self.gap(4, &format!(
                     "{} does not write per-example results, which a gate needs: add the three lines shown in \

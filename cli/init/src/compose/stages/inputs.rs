@@ -27,27 +27,33 @@ impl PipelineComposer<'_> {
             Some(PyValue::Text(path)) => Some(path.trim_start_matches("./")),
             _ => None,
         };
-        let below = |path: &str| match path.strip_prefix(folder) {
+        let relative_to_folder = |path: &str| match path.strip_prefix(folder) {
             Some(rest) if within(path, folder) => rest.trim_start_matches('/').to_owned(),
             _ => last(path).to_owned(),
         };
+
         let file = match (default, &self.file) {
             _ if takes_folder => None,
-            (Some(path), _) if is_file(path) => Some(below(path)),
+            (Some(path), _) if is_file(path) => Some(relative_to_folder(path)),
             (Some(_), None) => None,
             (_, Some(file)) => Some(file.clone()),
             // Use the file name hard-coded in the training script, unless this script appends that
             // name itself.
             (None, None) => self.repository.train.as_ref().and_then(|train| {
-                let ends = |name: &&String| {
-                    name.rsplit_once('.').is_some_and(|(_, ending)| MODEL_ENDINGS.contains(&ending))
+                let has_model_extension = |name: &&String| {
+                    name.rsplit_once('.')
+                        .is_some_and(|(_, extension)| MODEL_ENDINGS.contains(&extension))
                 };
-                let written =
+                let candidates =
                     train.writes.iter().chain(&train.literals).filter(|name| is_relative(name));
-                let name = written.filter(ends).map(|path| below(path)).next()?;
+                let name = candidates
+                    .filter(has_model_extension)
+                    .map(|path| relative_to_folder(path))
+                    .next()?;
                 (!script.literals.contains(&name)).then_some(name)
             }),
         };
+
         match file {
             Some(file) if !file.is_empty() => format!("\"$RUNYARD_INPUT_MODEL\"/{file}"),
             _ => "\"$RUNYARD_INPUT_MODEL\"".to_owned(),
@@ -65,9 +71,11 @@ impl PipelineComposer<'_> {
                     line.switch(option);
                 }
                 OptionRole::Value if option.switch => switches.push(option.flag.clone()),
-                OptionRole::Value => self.parameter(script, option, &mut line),
+                OptionRole::Value => self.pass_as_parameter(script, option, &mut line),
                 OptionRole::Data => self.pass_data_option(script, option, &mut line),
-                OptionRole::Path if option.required => self.parameter(script, option, &mut line),
+                OptionRole::Path if option.required => {
+                    self.pass_as_parameter(script, option, &mut line)
+                }
                 OptionRole::Path if option.told => {
                     if let Some(PyValue::Text(path)) = &option.default {
                         line.give(script, option, path);
@@ -80,6 +88,7 @@ impl PipelineComposer<'_> {
                 | OptionRole::Path => {}
             }
         }
+
         if !switches.is_empty() {
             let list = switches.join(" ");
             self.notes
@@ -88,7 +97,12 @@ impl PipelineComposer<'_> {
         line
     }
 
-    fn parameter(&mut self, script: &Script, option: &ScriptOption, line: &mut ScriptCommandLine) {
+    fn pass_as_parameter(
+        &mut self,
+        script: &Script,
+        option: &ScriptOption,
+        line: &mut ScriptCommandLine,
+    ) {
         // If the default is not a usable literal, leave the option to the script.
         if !option.required && !yaml::fits(option) {
             return;
@@ -105,9 +119,12 @@ impl PipelineComposer<'_> {
             }
             return;
         }
+
         let variable = variable_suffix(&option.name);
-        match self.params.iter().find(|known| variable_suffix(&known.name) == variable) {
-            Some(known) if (&known.default, known.kind) != (&option.default, option.kind) => {
+        match self.params.iter().find(|declared| variable_suffix(&declared.name) == variable) {
+            Some(declared)
+                if (&declared.default, declared.kind) != (&option.default, option.kind) =>
+            {
                 // An optional one keeps the script's own default.
                 if !option.required {
                     return;
@@ -124,6 +141,7 @@ impl PipelineComposer<'_> {
                 self.params.push(option.clone());
             }
         }
+
         line.give(script, option, &format!("\"$RUNYARD_PARAM_{variable}\""));
     }
 
@@ -135,24 +153,25 @@ impl PipelineComposer<'_> {
         option: &ScriptOption,
         line: &mut ScriptCommandLine,
     ) {
-        let inside = |text: &str| {
+        let is_in_data = |text: &str| {
             let text = text.trim_start_matches("./").trim_end_matches('/');
             self.repository
                 .data
                 .iter()
                 .any(|data| text == data.path || text.starts_with(&format!("{}/", data.path)))
         };
+
         match (&option.default, self.repository.data.first()) {
             (Some(PyValue::Text(path)), _) if option.told && is_relative(path) => {
                 line.give(script, option, path);
             }
             (Some(PyValue::Text(path)), _)
-                if inside(path)
+                if is_in_data(path)
                     || !option.required
                         && (path.contains(['/', '.']) || is_path_option(option)) => {}
             (None, Some(data)) => line.give(script, option, &self.data_path(data, option)),
-            (None, None) if option.required => self.parameter(script, option, line),
-            (Some(_), _) => self.parameter(script, option, line),
+            (None, None) if option.required => self.pass_as_parameter(script, option, line),
+            (Some(_), _) => self.pass_as_parameter(script, option, line),
             (None, None) => {}
         }
     }
@@ -161,13 +180,15 @@ impl PipelineComposer<'_> {
     /// entry, returns that entry.
     fn data_path(&self, data: &DataPath, option: &ScriptOption) -> String {
         let wants_file = option.name.contains("csv") || option.name.contains("file");
-        let only = fs_err::read_dir(self.root.join(&data.path)).ok().and_then(|entries| {
+        let only_entry = fs_err::read_dir(self.root.join(&data.path)).ok().and_then(|entries| {
             let mut names =
                 entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
-            names.next().filter(|_| names.next().is_none())
+            let first = names.next()?;
+            names.next().is_none().then_some(first)
         });
-        match (data.folder && wants_file, only) {
-            (true, Some(name)) if is_relative(&name) => {
+
+        match only_entry {
+            Some(name) if data.folder && wants_file && is_relative(&name) => {
                 format!("{}/{name}", data.path)
             }
             _ => data.path.clone(),
@@ -176,55 +197,61 @@ impl PipelineComposer<'_> {
 
     pub(super) fn inputs(&mut self, script: &Script) {
         let data = &self.repository.data;
-        let named: Vec<&DataPath> =
+        let referenced_data: Vec<&DataPath> =
             data.iter().filter(|data| script.references_data_path(&data.path)).collect();
-        let asks = script.options.iter().any(|option| role(option, false) == OptionRole::Data);
-        let anyone = || {
-            self.repository.scripts().any(|s| data.iter().any(|d| s.references_data_path(&d.path)))
+        let has_data_option =
+            script.options.iter().any(|option| role(option, false) == OptionRole::Data);
+        let references_data =
+            |script: &Script| data.iter().any(|data| script.references_data_path(&data.path));
+        let inputs: Vec<DataPath> = if !referenced_data.is_empty() {
+            referenced_data.into_iter().cloned().collect()
+        } else if has_data_option || !self.repository.scripts().any(references_data) {
+            data.clone()
+        } else {
+            Vec::new()
         };
-        let inputs: Vec<DataPath> = match named.is_empty() {
-            false => named.into_iter().cloned().collect(),
-            true if asks || !anyone() => data.clone(),
-            true => Vec::new(),
-        };
-        let made: Vec<_> =
+
+        let prepared: Vec<_> =
             self.made.iter().filter(|(_, path)| script.mentions(path)).cloned().collect();
-        let written = self.written(script);
-        let absent = self.repository.absent.iter().filter(|absent| {
-            script.mentions(&absent.path)
-                && !made.iter().any(|(_, path)| *path == absent.path)
-                && !written.iter().any(|path| is_around(path, &absent.path))
+        let written_paths = self.written(script);
+        let missing = self.repository.absent.iter().filter(|missing| {
+            script.mentions(&missing.path)
+                && !prepared.iter().any(|(_, path)| *path == missing.path)
+                && !written_paths.iter().any(|path| is_around(path, &missing.path))
         });
-        let absent: Vec<_> = absent.collect();
-        self.report_missing_data(script, &absent);
-        let alone = inputs.is_empty() && made.is_empty();
-        if alone && absent.is_empty() {
+        let missing: Vec<_> = missing.collect();
+        self.report_missing_data(script, &missing);
+
+        let has_no_inputs = inputs.is_empty() && prepared.is_empty();
+        if has_no_inputs && missing.is_empty() {
             return;
         }
-        self.line(if alone { "    # inputs:" } else { "    inputs:" });
-        for (name, path) in &made {
+
+        self.line(if has_no_inputs { "    # inputs:" } else { "    inputs:" });
+        for (name, path) in &prepared {
             self.line(&format!(
                 "      {name}: {{ from: prepare.{name}, at: {} }}",
                 yaml::text(path)
             ));
         }
-        for absent in absent {
-            let file = serde_json::Value::from(format!("file:{}", absent.path));
-            let (name, at) = (yaml::name(&absent.path), yaml::text(&absent.path));
-            self.line(&format!("    #   {name}: {{ from: {file}, at: {at} }}"));
+        for missing in missing {
+            let file = serde_json::Value::from(format!("file:{}", missing.path));
+            let (name, destination) = (yaml::name(&missing.path), yaml::text(&missing.path));
+            self.line(&format!("    #   {name}: {{ from: {file}, at: {destination} }}"));
         }
+
         let mut names: BTreeSet<String> =
-            made.iter().map(|(name, _)| variable_suffix(name)).collect();
+            prepared.iter().map(|(name, _)| variable_suffix(name)).collect();
         for data in inputs {
             let name = yaml::allocate_unique_name(&data.path, &mut names);
-            self.data(&name, &data);
+            self.write_data_input(&name, &data);
         }
     }
 
     /// Records gaps for the data that a stage would not find.
-    fn report_missing_data(&mut self, script: &Script, absent: &[&MissingData]) {
+    fn report_missing_data(&mut self, script: &Script, missing: &[&MissingData]) {
         let name = &script.path;
-        for MissingData { path, .. } in absent {
+        for MissingData { path, .. } in missing {
             if !self.commented {
                 self.uploads.insert(path.clone());
             }
@@ -233,11 +260,13 @@ impl PipelineComposer<'_> {
                  uncomment its input"
             ));
         }
+
         let is_outside =
             |path: &&String| path.starts_with("../") && is_relative(path.trim_start_matches("../"));
         // A script in a subdirectory may resolve such a path against its own location.
-        let outside = script.literals.iter().filter(is_outside).find(|_| !name.contains('/'));
-        if let Some(path) = outside {
+        if !name.contains('/')
+            && let Some(path) = script.literals.iter().find(is_outside)
+        {
             self.gap(4, &format!(
                 "{name} uses `{path}`, which is outside the working directory of a stage: use a path inside \
                  it, with an input if the data must exist"
@@ -245,10 +274,11 @@ impl PipelineComposer<'_> {
         }
     }
 
-    fn data(&mut self, name: &str, data: &DataPath) {
+    fn write_data_input(&mut self, name: &str, data: &DataPath) {
         let size = runyard_output::bytes(data.bytes);
-        let at = yaml::text(&data.path);
+        let destination = yaml::text(&data.path);
         let file = serde_json::Value::from(format!("file:{}", data.path));
+
         if data.bytes < MOUNT_BYTES {
             if !self.commented {
                 self.uploads.insert(data.path.clone());
@@ -257,20 +287,21 @@ impl PipelineComposer<'_> {
                 data.link.as_ref().map(|link| format!(" via a symlink to {}", yaml::comment(link)));
             let link = link.unwrap_or_default();
             self.line(&format!(
-                "      {name}: {{ from: {file}, at: {at} }}   # {size}{link}; only changes are uploaded"
+                "      {name}: {{ from: {file}, at: {destination} }}   # {size}{link}; only changes are uploaded"
             ));
             return;
         }
-        let place = match &data.link {
+
+        let host_path = match &data.link {
             Some(link) => link.clone(),
             None => self.root.join(&data.path).display().to_string(),
         };
-        let mount = serde_json::Value::from(format!("mount:{place}"));
+        let mount = serde_json::Value::from(format!("mount:{host_path}"));
         self.line(&format!(
             "      # Large ({size}), so it is mounted from the host. Each node must allow the path."
         ));
-        self.line(&format!("      # To upload it instead: {{ from: {file}, at: {at} }}"));
-        self.line(&format!("      {name}: {{ from: {mount}, at: {at} }}"));
+        self.line(&format!("      # To upload it instead: {{ from: {file}, at: {destination} }}"));
+        self.line(&format!("      {name}: {{ from: {mount}, at: {destination} }}"));
         self.gap(6, &format!(
             "`{}` ({size}) is mounted: make it available at the same path on the nodes, or upload it with \
              `file:`",

@@ -31,7 +31,7 @@ const METRICS: &[&str] = &[
     "latency_ms",
 ];
 /// Strings that indicate a regression model, whose numeric predictions are never exactly correct.
-const OF_NUMBERS: &[&str] = &[
+const REGRESSION_MARKERS: &[&str] = &[
     "Regressor",
     "LinearRegression",
     "Ridge(",
@@ -43,27 +43,30 @@ const OF_NUMBERS: &[&str] = &[
 ];
 
 /// The names under which a script may write the column of a role.
-struct Role {
+struct ColumnRole {
     /// The names that need no mapping. The first is the role's own.
-    standard: &'static [&'static str],
-    others: &'static [&'static str],
+    standard_names: &'static [&'static str],
+    alternative_names: &'static [&'static str],
 }
 
-const TRUTH: Role = Role {
-    standard: &["y_true", "target", "label"],
-    others: &["gold", "truth", "ground_truth", "true_label", "actual"],
+const TRUTH: ColumnRole = ColumnRole {
+    standard_names: &["y_true", "target", "label"],
+    alternative_names: &["gold", "truth", "ground_truth", "true_label", "actual"],
 };
-const PREDICTION: Role = Role {
-    standard: &["y_pred", "prediction"],
-    others: &["pred", "predicted", "predicted_label", "pred_label", "y_hat"],
+const PREDICTION: ColumnRole = ColumnRole {
+    standard_names: &["y_pred", "prediction"],
+    alternative_names: &["pred", "predicted", "predicted_label", "pred_label", "y_hat"],
 };
-const SCORE: Role = Role { standard: &["y_score"], others: &["prob", "proba", "probability"] };
+const SCORE: ColumnRole = ColumnRole {
+    standard_names: &["y_score"],
+    alternative_names: &["prob", "proba", "probability"],
+};
 
-impl Role {
+impl ColumnRole {
     fn column(&self, script: &Script) -> Option<&'static str> {
-        self.standard
+        self.standard_names
             .iter()
-            .chain(self.others)
+            .chain(self.alternative_names)
             .copied()
             .find(|name| script.literals.contains(*name))
     }
@@ -74,12 +77,13 @@ pub(super) fn column_mapping(script: &Script) -> Option<String> {
     if script.literals.contains("correct") {
         return None;
     }
+
     let output = [&PREDICTION, &SCORE].into_iter().find(|role| role.column(script).is_some())?;
     let mut entries = Vec::new();
     for role in [&TRUTH, output] {
         let column = role.column(script)?;
-        if !role.standard.contains(&column) {
-            entries.push(format!("{}: {column}", role.standard[0]));
+        if !role.standard_names.contains(&column) {
+            entries.push(format!("{}: {column}", role.standard_names[0]));
         }
     }
     (!entries.is_empty()).then(|| entries.join(", "))
@@ -87,48 +91,52 @@ pub(super) fn column_mapping(script: &Script) -> Option<String> {
 
 /// Chooses a metric that the results can supply: one derived from the predictions, or else a known
 /// name among the evaluation script's string literals. Returns `None` if there is no sign of either.
-pub(super) fn choose(repository: &Repository, rows: ResultsFormat) -> Option<&'static str> {
+pub(super) fn choose(repository: &Repository, format: ResultsFormat) -> Option<&'static str> {
     let eval = repository.eval.as_ref()?;
-    let has = |word: &&str| eval.literals.contains(*word);
+    let has_literal = |word: &&str| eval.literals.contains(*word);
     // The literals of imported modules often name the metrics of training.
-    let own = strings(&eval.text);
-    let mut named = METRICS.iter().copied().filter(|name| own.iter().any(|text| text == name));
+    let eval_literals = strings(&eval.text);
+    let mut mentioned_metrics =
+        METRICS.iter().copied().filter(|name| eval_literals.iter().any(|text| text == name));
+
     let scripts = || [&repository.train, &repository.eval].into_iter().flatten();
-    let of_numbers = OF_NUMBERS.iter().any(|sign| scripts().any(|script| script.has(sign)));
-    let derived = if of_numbers { "absolute_error" } else { "correct" };
+    let is_regression =
+        REGRESSION_MARKERS.iter().any(|marker| scripts().any(|script| script.has(marker)));
+    let derived_metric = if is_regression { "absolute_error" } else { "correct" };
     let has_predictions = TRUTH.column(eval).is_some() && PREDICTION.column(eval).is_some();
     let has_scores = TRUTH.column(eval).is_some() && SCORE.column(eval).is_some();
-    match rows {
-        ResultsFormat::Flat => named.next(),
-        ResultsFormat::Examples if has_predictions => Some(derived),
-        ResultsFormat::Examples if has(&"correct") => Some("correct"),
+
+    match format {
+        ResultsFormat::Flat => mentioned_metrics.next(),
+        ResultsFormat::Examples if has_predictions => Some(derived_metric),
+        ResultsFormat::Examples if has_literal(&"correct") => Some("correct"),
         ResultsFormat::Examples if has_scores => Some("roc_auc"),
         // In rows, `error` marks an example without a prediction, and a metric of the whole data set
         // is printed rather than written to each row.
-        ResultsFormat::Examples => named.find(|name| {
+        ResultsFormat::Examples => mentioned_metrics.find(|name| {
             !["error", "accuracy", "macro_f1", "auc"].contains(name)
                 && SetMetric::parse(name).is_none()
         }),
         // The lines that the user is asked to add write only `y_true` and `y_pred`.
-        ResultsFormat::Nothing => Some(match (named.next(), of_numbers) {
+        ResultsFormat::Nothing => Some(match (mentioned_metrics.next(), is_regression) {
             (Some(name @ ("r2" | "rmse" | "mae" | "mse")), _)
             | (Some(name @ ("accuracy" | "balanced_accuracy" | "f1_weighted")), false) => name,
             // Plain `f1` would require the classes 0 and 1.
             (Some("f1" | "f1_macro" | "macro_f1"), false) => "f1_macro",
-            _ => derived,
+            _ => derived_metric,
         }),
     }
 }
 
 /// Returns the check of `metric` as one line of YAML. Its bounds are placeholders, because what a
 /// model can achieve depends on the data.
-pub(super) fn check(metric: &str, rows: ResultsFormat) -> String {
+pub(super) fn check(metric: &str, format: ResultsFormat) -> String {
     let (bound, margin) = match KnownMetric::of(metric) {
-        Some(known) if known.lower_is_better => ("goal: min, max: 1e9", "0.02"),
+        Some(definition) if definition.lower_is_better => ("goal: min, max: 1e9", "0.02"),
         Some(_) => ("min: 0.5", "2pt"),
         None => ("goal: max, min: 0.5", "2pt"),
     };
-    match rows {
+    match format {
         ResultsFormat::Flat => format!("{metric}: {{ metric: {metric}, {bound} }}"),
         _ => format!("{metric}: {{ metric: {metric}, {bound}, margin: {margin} }}"),
     }

@@ -1,7 +1,8 @@
 //! Generates the `gate` and `serve` stages.
 
+use super::super::yaml;
 use super::metric;
-use super::{OUT, PipelineComposer, ResultsFormat, commented, quoted};
+use super::{OUT, PipelineComposer, ResultsFormat, commented};
 use crate::repository::Script;
 use crate::role::{OptionRole, role};
 
@@ -9,8 +10,9 @@ impl PipelineComposer<'_> {
     pub(super) fn gate(&mut self) {
         let name = self.name;
         self.stage = "gate";
-        let named = metric::choose(self.repository, self.rows);
-        let metric = named.unwrap_or("accuracy");
+
+        let chosen_metric = metric::choose(self.repository, self.rows);
+        let metric = chosen_metric.unwrap_or("accuracy");
         let checks = metric::check(metric, self.rows);
         let against = match self.rows {
             ResultsFormat::Flat => String::new(),
@@ -20,10 +22,11 @@ impl PipelineComposer<'_> {
             "  gate:\n    gate:\n      results: eval\n{against}      checks:\n        {checks}\n      \
              promote: {{ model: train.model, to: {name}@champion }}\n"
         );
+
         self.line("\n  # Promotes a model that meets the bounds and is no worse than the champion on the same \
              examples.");
-        self.has_gate = self.rows != ResultsFormat::Nothing && named.is_some();
-        match (self.rows, named) {
+        self.has_gate = self.rows != ResultsFormat::Nothing && chosen_metric.is_some();
+        match (self.rows, chosen_metric) {
             // The evaluation's gap says what to do.
             (ResultsFormat::Nothing, _) => {}
             (_, None) => self.gap(
@@ -45,20 +48,24 @@ impl PipelineComposer<'_> {
     pub(super) fn serve(&mut self, script: &Script) {
         let name = self.name;
         self.stage = "serve";
-        let takes = |wanted| script.options.iter().any(|option| role(option, false) == wanted);
-        let listens =
-            script.has("PORT") || script.launch.contains("$PORT") || takes(OptionRole::Port);
-        let loads = match script.has("RUNYARD_MODEL") || takes(OptionRole::Model) {
-            true => Some(String::new()),
-            false => self.placed(script),
+
+        let has_option =
+            |option_role| script.options.iter().any(|option| role(option, false) == option_role);
+        let listens_on_port =
+            script.has("PORT") || script.launch.contains("$PORT") || has_option(OptionRole::Port);
+        let model_prefix = if script.has("RUNYARD_MODEL") || has_option(OptionRole::Model) {
+            Some(String::new())
+        } else {
+            self.copy_model_prefix(script)
         };
-        let lacks = match (listens, &loads, self.has_gate) {
+        let obstacle = match (listens_on_port, &model_prefix, self.has_gate) {
             (false, ..) => Some("must listen on $PORT"),
             (_, None, _) => Some("must load its model from $RUNYARD_MODEL"),
             (.., false) => Some("needs the gate"),
             _ => None,
         };
-        self.commented = lacks.is_some();
+
+        self.commented = obstacle.is_some();
         let mut line = self.command(script, false);
         for option in &script.options {
             match (role(option, false), &self.model) {
@@ -76,38 +83,43 @@ impl PipelineComposer<'_> {
             }
         }
         self.commented = false;
-        let command = format!("{}{}", loads.unwrap_or_default(), line.text(script));
+
+        let command = format!("{}{}", model_prefix.unwrap_or_default(), line.text(script));
         let block = format!(
             "  serve:\n    needs: gate\n    deploy:\n      name: {name}\n      model: {name}@champion\n      \
              run: {}\n      ready: {{ path: {}, within: 60s }}\n      \
              rollout: {{ strategy: canary, steps: [20%, 100%], hold: 1m }}\n",
-            quoted(&command),
-            ready(script).unwrap_or("/")
+            yaml::command(&command),
+            readiness_path(script).unwrap_or("/")
         );
+
         self.line("\n  # Serves the champion behind the gateway. Rolls back automatically if the error rate is \
              too high.");
-        if ready(script).is_none() {
+        if readiness_path(script).is_none() {
             self.gap(2, "no health endpoint was found: set `ready:` to a path that answers GET with status 200");
         }
-        let Some(why) = lacks else { return self.text.push_str(&block) };
-        self.gap(2, &format!("{} {why}; then uncomment the stage `serve`", script.path));
+        let Some(obstacle) = obstacle else { return self.text.push_str(&block) };
+        self.gap(2, &format!("{} {obstacle}; then uncomment the stage `serve`", script.path));
         self.text.push_str(&commented(&block));
     }
 
     /// Returns a command prefix that copies the model to the path hard-coded in the server script,
     /// or `None` if that path is unknown.
-    fn placed(&self, script: &Script) -> Option<String> {
+    fn copy_model_prefix(&self, script: &Script) -> Option<String> {
         let folder = self.model.as_ref()?;
         if script.mentions(folder) {
             return Some(format!("mkdir -p {folder} && cp -r \"$RUNYARD_MODEL\"/. {folder} && "));
         }
-        let by_name = self.file.as_ref().is_some_and(|file| script.literals.contains(file));
-        (folder == OUT && by_name).then(|| "cp -r \"$RUNYARD_MODEL\"/. . && ".into())
+
+        let mentions_model_file =
+            self.file.as_ref().is_some_and(|file| script.literals.contains(file));
+        (folder == OUT && mentions_model_file).then(|| "cp -r \"$RUNYARD_MODEL\"/. . && ".into())
     }
 }
 
 /// Returns the best readiness probe path among the script's string literals.
-fn ready(script: &Script) -> Option<&'static str> {
-    let usual = ["/ready", "/readyz", "/healthz", "/health", "/ping", "/live", "/status", "/"];
-    usual.into_iter().find(|path| script.literals.contains(*path))
+fn readiness_path(script: &Script) -> Option<&'static str> {
+    let common_paths =
+        ["/ready", "/readyz", "/healthz", "/health", "/ping", "/live", "/status", "/"];
+    common_paths.into_iter().find(|path| script.literals.contains(*path))
 }

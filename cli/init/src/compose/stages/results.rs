@@ -22,26 +22,30 @@ pub(super) struct ResultsLocation {
 
 /// Infers the results location, and adds the necessary output options to `line`.
 pub(super) fn handed(script: &Script, line: &mut ScriptCommandLine) -> ResultsLocation {
-    let outs: Vec<&ScriptOption> =
+    let output_options: Vec<&ScriptOption> =
         script.options.iter().filter(|option| role(option, false) == OptionRole::Out).collect();
     // Prefer per-example rows to flat metrics: of several output options, choose one that suggests
     // rows.
-    let chosen = outs
+    let results_option = output_options
         .iter()
         .find(|option| is_per_example_name(&option.name))
-        .or_else(|| outs.iter().find(|option| default(option).is_some_and(has_rows)))
-        .or(outs.first())
+        .or_else(|| {
+            output_options.iter().find(|option| default_path(option).is_some_and(is_rows_file))
+        })
+        .or(output_options.first())
         .copied();
-    for other in outs.iter().filter(|option| Some(**option) != chosen) {
+    for other_output in output_options.iter().filter(|option| Some(**option) != results_option) {
         // The other outputs keep the script's default unless they are required.
-        if other.required {
-            line.give(script, other, &guess(other, script));
+        if other_output.required {
+            line.give(script, other_output, &guess_file_name(other_output, script));
         }
     }
-    if let Some(option) = chosen {
-        return by_option(script, option, line);
+
+    if let Some(option) = results_option {
+        return location_from_option(script, option, line);
     }
-    if let Some(path) = best(script.writes.iter().filter(|path| has_rows(path))) {
+    if let Some(path) = likeliest_rows_file(script.writes.iter().filter(|path| is_rows_file(path)))
+    {
         return ResultsLocation {
             pattern: Some(path.clone()),
             rows: ResultsFormat::Examples,
@@ -51,7 +55,7 @@ pub(super) fn handed(script: &Script, line: &mut ScriptCommandLine) -> ResultsLo
     if script.has("RUNYARD_RESULTS") {
         return ResultsLocation { pattern: None, rows: ResultsFormat::Examples, make: None };
     }
-    if let Some(path) = named(script) {
+    if let Some(path) = mentioned_rows_file(script) {
         return ResultsLocation { pattern: Some(path), rows: ResultsFormat::Examples, make: None };
     }
     match script.writes.iter().find(|path| path.ends_with(".json")) {
@@ -62,87 +66,93 @@ pub(super) fn handed(script: &Script, line: &mut ScriptCommandLine) -> ResultsLo
     }
 }
 
-fn by_option(
+fn location_from_option(
     script: &Script,
     option: &ScriptOption,
     line: &mut ScriptCommandLine,
 ) -> ResultsLocation {
     let is_file = |path: &str| path.rsplit('/').next().is_some_and(|name| name.contains('.'));
-    let given = default(option).filter(|path| is_relative(path) && *path != ".").map(str::to_owned);
+    let usable_default =
+        default_path(option).filter(|path| is_relative(path) && *path != ".").map(str::to_owned);
     // A hard-coded file name without a directory is assumed to be joined to the option's directory.
-    let inner = named(script).filter(|name| !name.contains('/'));
-    let folder_word = ["dir", "folder", "outdir"].iter().any(|word| option.name.contains(word));
-    let file = given.as_deref().is_some_and(is_file);
-    if let (false, Some(name)) = (file || is_per_example_name(&option.name), &inner) {
-        let folder = given.unwrap_or_else(|| "results".into());
+    let rows_file_name = mentioned_rows_file(script).filter(|name| !name.contains('/'));
+    let takes_folder = ["dir", "folder", "outdir"].iter().any(|word| option.name.contains(word));
+    let default_is_file = usable_default.as_deref().is_some_and(is_file);
+
+    if !default_is_file
+        && !is_per_example_name(&option.name)
+        && let Some(name) = &rows_file_name
+    {
+        let folder = usable_default.unwrap_or_else(|| "results".into());
         let folder = folder.trim_end_matches('/').to_owned();
         line.give(script, option, &folder);
         let pattern = Some(format!("{folder}/{name}"));
         return ResultsLocation { pattern, rows: ResultsFormat::Examples, make: Some(folder) };
     }
-    let value = given.unwrap_or_else(|| match folder_word {
-        true => "results".into(),
-        false => guess(option, script),
+
+    let value = usable_default.unwrap_or_else(|| {
+        if takes_folder { "results".into() } else { guess_file_name(option, script) }
     });
     line.give(script, option, &value);
+
     let folder = value.rsplit_once('/').map(|(folder, _)| folder.to_owned());
-    let (pattern, make) = match is_file(&value) {
-        true => (value, folder),
-        false => {
-            let folder = value.trim_end_matches('/').to_owned();
-            (format!("{folder}/*.{}", ending(script)), Some(folder))
-        }
+    let (pattern, folder_to_create) = if is_file(&value) {
+        (value, folder)
+    } else {
+        let folder = value.trim_end_matches('/').to_owned();
+        (format!("{folder}/*.{}", rows_extension(script)), Some(folder))
     };
-    let rows = if has_rows(&pattern) { ResultsFormat::Examples } else { ResultsFormat::Flat };
-    ResultsLocation { pattern: Some(pattern), rows, make }
+    let format = if is_rows_file(&pattern) { ResultsFormat::Examples } else { ResultsFormat::Flat };
+    ResultsLocation { pattern: Some(pattern), rows: format, make: folder_to_create }
 }
 
 /// Picks a file name for an option without a default.
-fn guess(option: &ScriptOption, script: &Script) -> String {
+fn guess_file_name(option: &ScriptOption, script: &Script) -> String {
     if option.name.contains("metrics") {
         return "metrics.json".into();
     }
     let stem = if option.name.contains("pred") { "predictions" } else { "rows" };
-    format!("{stem}.{}", ending(script))
+    format!("{stem}.{}", rows_extension(script))
 }
 
 /// Guesses the extension of the rows file: `parquet`, `jsonl` or `csv`.
-fn ending(script: &Script) -> &'static str {
+fn rows_extension(script: &Script) -> &'static str {
     if (script.has("to_parquet") || script.has("write_parquet")) && !script.has("to_csv") {
         return "parquet";
     }
-    let lines = script.has("jsonl")
+
+    let writes_json_lines = script.has("jsonl")
         || script.has("jsonlines")
         || script.has("lines=True")
         || script.has("json.dumps") && !script.has("csv");
-    if lines { "jsonl" } else { "csv" }
+    if writes_json_lines { "jsonl" } else { "csv" }
 }
 
-fn default(option: &ScriptOption) -> Option<&str> {
+fn default_path(option: &ScriptOption) -> Option<&str> {
     match &option.default {
         Some(PyValue::Text(path)) => Some(path.trim_start_matches("./")),
         _ => None,
     }
 }
 
-fn has_rows(path: &str) -> bool {
-    [".csv", ".tsv", ".jsonl", ".parquet"].iter().any(|ending| path.ends_with(ending))
+fn is_rows_file(path: &str) -> bool {
+    [".csv", ".tsv", ".jsonl", ".parquet"].iter().any(|extension| path.ends_with(extension))
 }
 
 /// Picks the path whose name suggests per-example rows, or else the first.
-fn best<'a>(paths: impl Iterator<Item = &'a String> + Clone) -> Option<&'a String> {
+fn likeliest_rows_file<'a>(paths: impl Iterator<Item = &'a String> + Clone) -> Option<&'a String> {
     paths.clone().find(|path| is_per_example_name(path)).or_else(|| paths.clone().next())
 }
 
 /// Finds a string literal that looks like a rows file and that the script does not read. This
 /// catches files not seen in a write call, for example because the path is computed.
-fn named(script: &Script) -> Option<String> {
+fn mentioned_rows_file(script: &Script) -> Option<String> {
     let paths = script.literals.iter().map(|text| text.trim_start_matches("./"));
-    let mut found = paths.filter(|path| {
-        has_rows(path)
+    let mut candidates = paths.filter(|path| {
+        is_rows_file(path)
             && is_per_example_name(path)
             && is_relative(path)
             && !script.reads.iter().any(|read| read.trim_start_matches("./") == *path)
     });
-    found.next().map(str::to_owned)
+    candidates.next().map(str::to_owned)
 }

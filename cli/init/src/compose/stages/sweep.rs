@@ -2,7 +2,8 @@
 
 use runyard_pipeline::{Args, WandbSweep};
 
-use super::{PipelineComposer, quoted};
+use super::super::yaml;
+use super::PipelineComposer;
 use crate::repository::Script;
 
 /// A command longer than this many bytes gets one line for each argument.
@@ -13,20 +14,23 @@ impl PipelineComposer<'_> {
         let script = self.repository.train.as_ref();
         self.stage = "search";
         self.notes.extend(sweep.notes.iter().cloned());
+
         self.line("  search:");
         for message in &sweep.gaps {
             self.gap(4, message);
         }
-        self.wandb_calls(sweep, script);
-        self.sweep_command(sweep);
+        self.report_wandb_calls(sweep, script);
+        self.write_sweep_command(sweep);
         if let Some(script) = script {
             self.inputs(script);
         }
+
         let environment = &self.repository.environment;
-        let needs_gpu =
-            environment.gpu || environment.file.is_none() && script.is_some_and(|s| s.has("cuda"));
+        let needs_gpu = environment.gpu
+            || environment.file.is_none() && script.is_some_and(|script| script.has("cuda"));
         let gpu = if needs_gpu { "gpu: 1, " } else { "" };
         self.line(&format!("    resources: {{ {gpu}cpu: 1 }}"));
+
         self.gap(4, "a trial's files are discarded: declare its model under `outputs:` to use `search.best.model`");
         self.line("    # outputs: { model: { path: out, type: model } }");
         self.line("    tune:");
@@ -36,22 +40,23 @@ impl PipelineComposer<'_> {
     }
 
     /// Records gaps for what a script expects from the W&B agent and server.
-    fn wandb_calls(&mut self, sweep: &WandbSweep, script: Option<&Script>) {
+    fn report_wandb_calls(&mut self, sweep: &WandbSweep, script: Option<&Script>) {
         if let (Some(program), None) = (&sweep.program, script) {
             self.gap(4, &format!(
                 "cannot read {program} in this directory, so its data was not detected: check its path, and \
                  declare the data under `inputs:`"
             ));
         }
-        let has = |word: &str| script.is_some_and(|script| script.has(word));
-        if !has("RUNYARD_METRICS") {
+
+        let script_contains = |word: &str| script.is_some_and(|script| script.has(word));
+        if !script_contains("RUNYARD_METRICS") {
             self.gap(
                 4,
                 "`wandb.log` does not reach Runyard: also append the metric to the file `$RUNYARD_METRICS` as \
                  JSON lines, such as {\"loss\": 0.1, \"step\": 3}",
             );
         }
-        if script.is_none() || has("wandb.config") || has("run.config") {
+        if script.is_none() || script_contains("wandb.config") || script_contains("run.config") {
             self.gap(
                 4,
                 "no W&B agent fills in `wandb.config`: the program must take its values from its arguments \
@@ -60,7 +65,7 @@ impl PipelineComposer<'_> {
         }
     }
 
-    fn sweep_command(&mut self, sweep: &WandbSweep) {
+    fn write_sweep_command(&mut self, sweep: &WandbSweep) {
         let command = sweep.run.join(" ");
         if sweep.run.is_empty() {
             self.gap(4, "the sweep has no `program` or `command`: put your command in `run:`, and add `args: flags`");
@@ -68,13 +73,14 @@ impl PipelineComposer<'_> {
         } else if command.len() <= ONE_LINE_BYTES_MAX
             || command.contains(|c: char| !c.is_ascii() || c.is_control())
         {
-            self.line(&format!("    run: {}", quoted(&command)));
+            self.line(&format!("    run: {}", yaml::command(&command)));
         } else {
             self.line("    run: >-");
             for piece in &sweep.run {
                 self.line(&format!("      {piece}"));
             }
         }
+
         match sweep.args {
             Some(Args::Flags) => self.line("    args: flags"),
             Some(Args::Hydra) => self.line("    args: hydra"),

@@ -2,7 +2,7 @@
 
 use super::super::yaml;
 use super::model_dir::ModelLocation;
-use super::{PipelineComposer, is_around, quoted};
+use super::{PipelineComposer, is_around};
 use crate::repository::{Script, within};
 use crate::saving::checkpoint_advice;
 
@@ -10,30 +10,34 @@ impl PipelineComposer<'_> {
     pub(super) fn train(&mut self, script: &Script) {
         self.stage = "train";
         self.line("  train:");
-        let mut place = self.place(script);
-        let conflict = place.folder.clone().filter(|folder| self.is_in_use(script, folder));
-        if conflict.is_some() {
-            place = ModelLocation::default();
+
+        let mut location = self.place(script);
+        let conflicting_folder =
+            location.folder.clone().filter(|folder| self.is_in_use(script, folder));
+        if conflicting_folder.is_some() {
+            location = ModelLocation::default();
         }
         // A stage starts without the snapshot's files at its output path, and without empty directories.
-        if let Some(folder) = place.folder.as_ref().filter(|folder| self.root.join(folder).is_dir())
-            && place.before.is_empty()
+        if let Some(folder) =
+            location.folder.as_ref().filter(|folder| self.root.join(folder).is_dir())
+            && location.before.is_empty()
         {
-            place.before = format!("mkdir -p {folder} && ");
+            location.before = format!("mkdir -p {folder} && ");
         }
+
         let mut line = self.command(script, true);
-        if let Some((option, value)) = &place.give {
+        if let Some((option, value)) = &location.give {
             line.give(script, option, value);
         }
-        let command = format!("{}{}{}", place.before, line.text(script), place.after);
-        self.line(&format!("    run: {}", quoted(&command)));
+        let command = format!("{}{}{}", location.before, line.text(script), location.after);
+        self.line(&format!("    run: {}", yaml::command(&command)));
         if script.options.is_empty() {
-            self.notes.push(match script.has("hydra.main") {
-                true => "to set Hydra's values with `-p`, declare them under `params:` and add `args: hydra`".into(),
-                false => format!("no options were recognised in {}, so it has no parameters", script.path),
-            });
+            self.notes.push(if script.has("hydra.main") {
+"to set Hydra's values with `-p`, declare them under `params:` and add `args: hydra`".into()
+} else { format!("no options were recognised in {}, so it has no parameters", script.path) });
         }
         self.inputs(script);
+
         let environment = &self.repository.environment;
         let needs_gpu = environment.gpu || environment.file.is_none() && script.has("cuda");
         // One CPU is what each `dev` agent offers on a two-core host. Memory is left unset, because
@@ -42,14 +46,15 @@ impl PipelineComposer<'_> {
             "    resources: {{ {}cpu: 1 }}",
             if needs_gpu { "gpu: 1, " } else { "" }
         ));
-        self.checkpoint(script, &place);
+        self.write_checkpoint(script, &location);
         self.write_code(script, &command);
-        if let Some(folder) = &place.folder {
+
+        if let Some(folder) = &location.folder {
             let path = yaml::text(folder);
             self.line(&format!("    outputs: {{ model: {{ path: {path}, type: model }} }}"));
         } else {
             let name = &script.path;
-            self.gap(4, &match conflict {
+            self.gap(4, &match conflicting_folder {
                 Some(folder) => format!(
                     "{name} writes its model to `{folder}`, which also holds code or data, and a stage starts \
                      with its output paths empty: declare the model's own file or directory under `outputs:`"
@@ -62,7 +67,9 @@ impl PipelineComposer<'_> {
             });
             self.line("    # outputs: { model: { path: out, type: model } }");
         }
-        (self.model, self.file) = (place.folder, place.file);
+
+        self.model = location.folder;
+        self.file = location.file;
     }
 
     /// Returns whether `folder` holds code or data that a stage needs at its start.
@@ -71,26 +78,29 @@ impl PipelineComposer<'_> {
         let is_needed = |path: &str| {
             path.ends_with(".py")
                 || script.mentions(path)
-                    && !script.writes.iter().chain(&script.lent).any(|w| w == path)
+                    && !script.writes.iter().chain(&script.lent).any(|write| write == path)
         };
         let data = repository.data.iter().filter(|data| script.references_data_path(&data.path));
         let is_written =
-            |path: &str| path == folder && !script.reads.iter().any(|r| within(r, path));
+            |path: &str| path == folder && !script.reads.iter().any(|read| within(read, path));
         let mut inputs = data.map(|data| &data.path).chain(self.made.iter().map(|(_, path)| path));
+
         folder.split('/').all(|part| part == ".")
             || repository.files.paths().any(|path| within(path, folder) && is_needed(path))
             || inputs.any(|path| is_around(path, folder) && !is_written(path))
     }
 
-    fn checkpoint(&mut self, script: &Script, place: &ModelLocation) {
-        let given = place.give.iter().map(|(option, value)| (option.name.clone(), value.clone()));
+    fn write_checkpoint(&mut self, script: &Script, location: &ModelLocation) {
+        let path_arguments =
+            location.give.iter().map(|(option, value)| (option.name.clone(), value.clone()));
         let Some(advice) =
-            checkpoint_advice(&script.path, &script.text, &given.collect::<Vec<_>>())
+            checkpoint_advice(&script.path, &script.text, &path_arguments.collect::<Vec<_>>())
         else {
             return;
         };
+
         let overlaps_data =
-            |folder: &str| self.repository.data.iter().any(|d| is_around(&d.path, folder));
+            |folder: &str| self.repository.data.iter().any(|data| is_around(&data.path, folder));
         match advice.folder {
             Some(folder) if self.is_in_use(script, &folder) || overlaps_data(&folder) => self.gap(
                 4,
