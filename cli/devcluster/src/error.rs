@@ -10,25 +10,25 @@ pub enum ClusterError {
     #[error("another `runyard dev` is using `{}`; stop it, or choose another directory with --dir", .0.display())]
     Locked(PathBuf),
     /// A file operation or system call failed.
-    #[error("cannot {what} `{}`", path.display())]
+    #[error("cannot {operation} `{}`", path.display())]
     Io {
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         #[source]
         source: io::Error,
     },
     /// A `runyard` command run by the supervisor failed.
-    #[error("`runyard {verb}` failed: {said}")]
-    Verb { verb: String, said: String },
+    #[error("`runyard {verb}` failed: {message}")]
+    Verb { verb: String, message: String },
     /// A process exited before it became ready.
-    #[error("the {name} exited before it was ready ({how}); last lines of `{}`:\n{tail}", log.display())]
-    Ended { name: String, how: String, log: PathBuf, tail: String },
+    #[error("the {name} exited before it was ready ({exit_status}); last lines of `{}`:\n{tail}", log.display())]
+    Ended { name: String, exit_status: String, log: PathBuf, tail: String },
     /// A process did not become ready within the timeout.
     #[error("timed out after {seconds} s waiting for the {name} to become ready; last lines of `{}`:\n{tail}", log.display())]
     ReadyTimeout { name: String, seconds: u64, log: PathBuf, tail: String },
     /// A file in the cluster's directory is corrupt.
-    #[error("`{}` is corrupt: {why}; remove the directory to start over", path.display())]
-    Damaged { path: PathBuf, why: String },
+    #[error("`{}` is corrupt: {reason}; remove the directory to start over", path.display())]
+    Damaged { path: PathBuf, reason: String },
     /// A process is still alive after SIGKILL.
     #[error("process {pid} ({name}) is still running after SIGKILL")]
     SurvivedSigkill { name: String, pid: i32 },
@@ -36,10 +36,10 @@ pub enum ClusterError {
 
 impl ClusterError {
     pub(super) fn io(
-        what: &'static str,
+        operation: &'static str,
         path: &std::path::Path,
     ) -> impl FnOnce(io::Error) -> Self + use<> {
         let path = path.to_path_buf();
-        move |source| Self::Io { what, path, source }
+        move |source| Self::Io { operation, path, source }
     }
 }

@@ -14,6 +14,7 @@ mod watch;
 pub mod workers;
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -94,19 +95,23 @@ impl Cluster {
     /// Locks the directory, initializes a cluster in it if there is none, and adopts its running
     /// processes.
     pub fn open(options: ClusterOptions) -> Result<Self, ClusterError> {
-        let io = ClusterError::io;
-        std::fs::create_dir_all(&options.dir).map_err(io("create directory", &options.dir))?;
-        let root = options.dir.canonicalize().map_err(io("open", &options.dir))?;
+        let io_error = ClusterError::io;
+        std::fs::create_dir_all(&options.dir)
+            .map_err(io_error("create directory", &options.dir))?;
+        let root = options.dir.canonicalize().map_err(io_error("open", &options.dir))?;
         let layout = ClusterLayout { root };
         let lock = lock(&layout)?;
+
         for folder in ["logs", "pids", "agents"].map(|name| layout.root.join(name)) {
-            std::fs::create_dir_all(&folder).map_err(io("create directory", &folder))?;
+            std::fs::create_dir_all(&folder).map_err(io_error("create directory", &folder))?;
         }
+
         let ports = ClusterPorts::load(&layout.ports())?;
         let mut cluster = Self { options, layout, ports, processes: BTreeMap::new(), _lock: lock };
         if !cluster.layout.token().exists() {
-            cluster.found()?;
+            cluster.initialize()?;
         }
+
         for name in cluster.names() {
             if let Some(process) = ManagedProcess::adopt(&cluster.layout.pid(&name)) {
                 cluster.processes.insert(name, watch::SupervisedProcess::new(process));
@@ -124,6 +129,7 @@ impl Cluster {
                 self.start_one(&name)?;
             }
         }
+
         if adopted.iter().any(|name| name == COORDINATOR) {
             self.write_credentials()?;
         }
@@ -155,27 +161,28 @@ impl Cluster {
 
     /// Returns a process's PID if it is running.
     pub fn pid(&mut self, name: &str) -> Option<i32> {
-        let watched = self.processes.get_mut(name)?;
-        watched.process.ended().is_none().then(|| watched.process.pid())
+        let supervised = self.processes.get_mut(name)?;
+        supervised.process.ended().is_none().then(|| supervised.process.pid())
     }
 
     /// Kills a process with SIGKILL, so it cannot clean up, as in a power failure. It stays down
     /// until [`Cluster::start_one`].
     pub fn kill(&mut self, name: &str) -> Result<Option<i32>, ClusterError> {
-        let Some(mut watched) = self.processes.remove(name) else { return Ok(None) };
-        let pid = watched.process.pid();
-        watched.process.signal(Signal::SIGKILL);
-        match watched.process.wait(KILL_TIMEOUT) {
-            true => Ok(Some(pid)),
-            false => Err(ClusterError::SurvivedSigkill { name: name.to_owned(), pid }),
+        let Some(mut supervised) = self.processes.remove(name) else { return Ok(None) };
+        let pid = supervised.process.pid();
+        supervised.process.signal(Signal::SIGKILL);
+        if supervised.process.wait(KILL_TIMEOUT) {
+            Ok(Some(pid))
+        } else {
+            Err(ClusterError::SurvivedSigkill { name: name.to_owned(), pid })
         }
     }
 
     /// Stops a process with SIGTERM, and kills it after a timeout.
     pub fn terminate(&mut self, name: &str) -> Result<(), ClusterError> {
-        if let Some(watched) = self.processes.get_mut(name) {
-            watched.process.signal(Signal::SIGTERM);
-            watched.process.wait(TERMINATE_TIMEOUT);
+        if let Some(supervised) = self.processes.get_mut(name) {
+            supervised.process.signal(Signal::SIGTERM);
+            supervised.process.wait(TERMINATE_TIMEOUT);
         }
         self.kill(name)?;
         let _ = std::fs::remove_file(self.layout.pid(name));
@@ -193,17 +200,21 @@ impl Cluster {
     /// SIGKILL after `grace`), then the coordinator.
     pub fn stop(&mut self, grace: Duration) -> Result<(), ClusterError> {
         let mut outcome = Ok(());
-        let agents: Vec<String> = self.options.agents.iter().map(|a| a.name.clone()).collect();
+        let agents: Vec<String> =
+            self.options.agents.iter().map(|agent| agent.name.clone()).collect();
         for name in &agents {
-            if let Some(watched) = self.processes.get_mut(name) {
-                watched.process.signal(Signal::SIGTERM);
+            if let Some(supervised) = self.processes.get_mut(name) {
+                supervised.process.signal(Signal::SIGTERM);
             }
         }
+
         for name in &agents {
             outcome = outcome.and(self.terminate(name));
         }
-        let roots: Vec<PathBuf> = agents.iter().map(|name| self.layout.workers(name)).collect();
-        workers::stop_all(&roots, grace);
+
+        let worker_roots: Vec<PathBuf> =
+            agents.iter().map(|name| self.layout.workers(name)).collect();
+        workers::stop_all(&worker_roots, grace);
         outcome.and(self.terminate(COORDINATOR))
     }
 }
@@ -212,13 +223,17 @@ impl Cluster {
 /// `runyard dev` will start its coordinator.
 pub fn is_stopped(credentials: &Path) -> bool {
     let Some(root) = credentials.parent() else { return false };
-    let file = ClusterLayout { root: root.to_owned() }.pid(COORDINATOR);
-    let known = fs_err::read(file).ok();
-    let known = known.and_then(|text| serde_json::from_slice::<ProcessIdentity>(&text).ok());
-    let own = ProcessIdentity::of(std::process::id().cast_signed());
+    let pid_file = ClusterLayout { root: root.to_owned() }.pid(COORDINATOR);
+    let coordinator = fs_err::read(pid_file).ok();
+    let coordinator =
+        coordinator.and_then(|text| serde_json::from_slice::<ProcessIdentity>(&text).ok());
+    let this_process = ProcessIdentity::of(std::process::id().cast_signed());
+
     // A crashed coordinator keeps its PID file while `dev` restarts it. After a reboot, no `dev` is
     // running.
-    known.is_none_or(|known| own.is_some_and(|own| own.boot != known.boot))
+    coordinator.is_none_or(|coordinator| {
+        this_process.is_some_and(|this_process| this_process.boot != coordinator.boot)
+    })
 }
 
 fn lock(layout: &ClusterLayout) -> Result<Flock<std::fs::File>, ClusterError> {
@@ -228,6 +243,7 @@ fn lock(layout: &ClusterLayout) -> Result<Flock<std::fs::File>, ClusterError> {
         .append(true)
         .open(&path)
         .map_err(ClusterError::io("open", &path))?;
+
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
         Ok(lock) => Ok(lock),
         Err((_, nix::errno::Errno::EWOULDBLOCK)) => Err(ClusterError::Locked(layout.root.clone())),
@@ -236,9 +252,10 @@ fn lock(layout: &ClusterLayout) -> Result<Flock<std::fs::File>, ClusterError> {
 }
 
 /// Replaces a file atomically.
-fn replace(path: &Path, text: &str) -> Result<(), ClusterError> {
-    let aside = path.with_extension("new");
-    std::fs::write(&aside, text)
-        .and_then(|()| std::fs::rename(&aside, path))
-        .map_err(ClusterError::io("write", path))
+fn replace_file(path: &Path, text: &str) -> Result<(), ClusterError> {
+    let temporary = path.with_extension("new");
+    runyard_support::write_atomically(path, &temporary, 0o666, |file| {
+        file.write_all(text.as_bytes())
+    })
+    .map_err(ClusterError::io("write", path))
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterError, replace};
+use super::{ClusterError, replace_file};
 
 /// The ports of a cluster. 0 means not yet chosen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ impl ClusterPorts {
         match std::fs::read(path) {
             Ok(text) => serde_json::from_slice(&text).map_err(|error| ClusterError::Damaged {
                 path: path.to_owned(),
-                why: error.to_string(),
+                reason: error.to_string(),
             }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(ClusterError::io("read", path)(error)),
@@ -29,11 +29,11 @@ impl ClusterPorts {
 
     pub(super) fn save(&self, path: &Path) -> Result<(), ClusterError> {
         let text = serde_json::to_string(self).expect("names and numbers serialize to JSON");
-        replace(path, &text)
+        replace_file(path, &text)
     }
 }
 
 /// Returns a port that is currently free.
-pub(super) fn free(ip: IpAddr) -> std::io::Result<u16> {
+pub(super) fn find_free_port(ip: IpAddr) -> std::io::Result<u16> {
     Ok(TcpListener::bind((ip, 0))?.local_addr()?.port())
 }

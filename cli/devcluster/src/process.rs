@@ -28,20 +28,20 @@ pub struct ManagedProcess {
     /// The child to reap. `None` for an adopted process, which init reaps.
     child: Option<Child>,
     /// How the process exited, once observed.
-    ended: Option<String>,
+    exit_status: Option<String>,
 }
 
 impl ProcessIdentity {
     /// Returns the identity of the process `pid`, if it exists.
     pub fn of(pid: i32) -> Option<Self> {
-        let (started, _) = stat(pid)?;
-        Some(Self { pid, started, boot: boot() })
+        let (started, _) = read_start_time_and_state(pid)?;
+        Some(Self { pid, started, boot: boot_id() })
     }
 
     /// Returns whether the process is running. A zombie is not.
     pub fn is_alive(&self) -> bool {
-        self.boot == boot()
-            && stat(self.pid).is_some_and(|(started, state)| {
+        self.boot == boot_id()
+            && read_start_time_and_state(self.pid).is_some_and(|(started, state)| {
                 started == self.started && state != 'Z' && state != 'X'
             })
     }
@@ -56,15 +56,15 @@ impl ManagedProcess {
         let identity = ProcessIdentity::of(pid).unwrap_or_else(|| ProcessIdentity {
             pid,
             started: 0,
-            boot: boot(),
+            boot: boot_id(),
         });
-        Self { identity, child: Some(child), ended: None }
+        Self { identity, child: Some(child), exit_status: None }
     }
 
     /// Adopts the process that another supervisor recorded in `path`, if it is still running.
     pub(crate) fn adopt(path: &Path) -> Option<Self> {
         let identity: ProcessIdentity = serde_json::from_slice(&fs_err::read(path).ok()?).ok()?;
-        identity.is_alive().then_some(Self { identity, child: None, ended: None })
+        identity.is_alive().then_some(Self { identity, child: None, exit_status: None })
     }
 
     pub fn pid(&self) -> i32 {
@@ -73,8 +73,8 @@ impl ManagedProcess {
 
     /// Returns how the process exited, or `None` while it runs.
     pub fn ended(&mut self) -> Option<String> {
-        if self.ended.is_none() {
-            self.ended = match &mut self.child {
+        if self.exit_status.is_none() {
+            self.exit_status = match &mut self.child {
                 Some(child) => match child.try_wait() {
                     Ok(Some(status)) => Some(status.to_string()),
                     Ok(None) => None,
@@ -83,7 +83,7 @@ impl ManagedProcess {
                 None => (!self.identity.is_alive()).then(|| "exit status unknown".to_owned()),
             };
         }
-        self.ended.clone()
+        self.exit_status.clone()
     }
 
     /// Sends a signal if the process is still running.
@@ -96,10 +96,10 @@ impl ManagedProcess {
     }
 
     /// Waits for the process to exit. Returns false on timeout.
-    pub fn wait(&mut self, patience: Duration) -> bool {
-        let give_up = Instant::now() + patience;
+    pub fn wait(&mut self, timeout: Duration) -> bool {
+        let deadline = Instant::now() + timeout;
         while self.ended().is_none() {
-            if Instant::now() >= give_up {
+            if Instant::now() >= deadline {
                 return false;
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -109,17 +109,17 @@ impl ManagedProcess {
 }
 
 /// Reads a process's start time and state.
-fn stat(pid: i32) -> Option<(u64, char)> {
+fn read_start_time_and_state(pid: i32) -> Option<(u64, char)> {
     let bytes = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&bytes);
     // The command name may contain spaces and parentheses, so it ends at the last `)`.
-    let mut words = text[text.rfind(')')? + 1..].split_ascii_whitespace();
-    let state = words.next()?.chars().next()?;
-    // The start time is field 22; `words` began at field 3.
-    Some((words.nth(18)?.parse().ok()?, state))
+    let mut fields = text[text.rfind(')')? + 1..].split_ascii_whitespace();
+    let state = fields.next()?.chars().next()?;
+    // The start time is field 22; `fields` began at field 3.
+    Some((fields.nth(18)?.parse().ok()?, state))
 }
 
-fn boot() -> String {
+fn boot_id() -> String {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     id.trim().to_owned()
 }

@@ -12,16 +12,18 @@ use runyard_transport::{CredentialsFile, trusted_cas_from_pem};
 use serde::Deserialize;
 
 use super::{
-    AgentOptions, COORDINATOR, Cluster, ClusterError, ManagedProcess, READY_TIMEOUT, ports, replace,
+    AgentOptions, COORDINATOR, Cluster, ClusterError, ManagedProcess, READY_TIMEOUT, ports,
+    replace_file,
 };
 use crate::layout::tail;
 use crate::watch::SupervisedProcess;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Number of log lines shown in an error.
-const TAIL: usize = 15;
+const LOG_TAIL_LINES: usize = 15;
 /// Environment variables that the coordinator inherits from this process.
-const INHERITED: [&str; 2] = ["RUNYARD_NODE_UNREACHABLE_AFTER", "RUNYARD_NODE_LOST_AFTER"];
+const INHERITED_VARIABLES: [&str; 2] =
+    ["RUNYARD_NODE_UNREACHABLE_AFTER", "RUNYARD_NODE_LOST_AFTER"];
 
 /// The output of `server init -o json`.
 #[derive(Deserialize)]
@@ -44,17 +46,18 @@ struct TokenCreateOutput {
 
 impl Cluster {
     /// Initializes the cluster with `server init`.
-    pub(super) fn found(&self) -> Result<(), ClusterError> {
+    pub(super) fn initialize(&self) -> Result<(), ClusterError> {
         let dir = self.layout.coordinator();
         // A directory without a token was left by an interrupted initialization and has never been
         // used.
         if dir.exists() {
             std::fs::remove_dir_all(&dir).map_err(ClusterError::io("clear", &dir))?;
         }
+
         let dir_text = dir.display().to_string();
-        let said = self.verb(&["server", "init", "--dir", &dir_text, "-o", "json"])?;
-        let founded: ServerInitOutput = parse_command_output("server init", &said)?;
-        replace(&self.layout.ca(), &founded.ca_pem)
+        let stdout = self.verb(&["server", "init", "--dir", &dir_text, "-o", "json"])?;
+        let output: ServerInitOutput = parse_command_output("server init", &stdout)?;
+        replace_file(&self.layout.ca(), &output.ca_pem)
     }
 
     /// Starts a stopped process and waits until it is ready.
@@ -71,24 +74,30 @@ impl Cluster {
         if self.ports.coordinator != 0 {
             listen.set_port(self.ports.coordinator);
         }
+
         let dir = self.layout.coordinator();
-        let announced = dir.join("address.json");
+        let announcement_file = dir.join("address.json");
         // Remove the file left by a killed coordinator.
-        let _ = std::fs::remove_file(&announced);
+        let _ = std::fs::remove_file(&announcement_file);
+
         let mut command = self.command(COORDINATOR)?;
-        for name in INHERITED.into_iter().filter(|name| !self.options.env.contains_key(*name)) {
+        for name in
+            INHERITED_VARIABLES.into_iter().filter(|name| !self.options.env.contains_key(*name))
+        {
             command.envs(std::env::var_os(name).map(|value| (name, value)));
         }
         command.envs(&self.options.coordinator_env);
         command.arg("server").arg("--dir").arg(&dir).arg("--listen").arg(listen.to_string());
         command.args(&self.options.coordinator_flags);
+
         let mut process = self.spawn(COORDINATOR, command)?;
         let pid = process.pid();
-        let address = self.wait_for(COORDINATOR, &mut process, || {
-            let said: CoordinatorAnnouncement =
-                serde_json::from_slice(&std::fs::read(&announced).ok()?).ok()?;
-            (said.pid == pid).then_some(said.address)
+        let address = self.wait_until_ready(COORDINATOR, &mut process, || {
+            let announcement: CoordinatorAnnouncement =
+                serde_json::from_slice(&std::fs::read(&announcement_file).ok()?).ok()?;
+            (announcement.pid == pid).then_some(announcement.address)
         });
+
         // Track the process even if it is not ready, so that it is stopped with the others.
         self.processes.insert(COORDINATOR.to_owned(), SupervisedProcess::new(process));
         self.ports.coordinator = address?.port();
@@ -100,11 +109,14 @@ impl Cluster {
     pub(super) fn write_credentials(&self) -> Result<(), ClusterError> {
         let read =
             |path: &Path| std::fs::read_to_string(path).map_err(ClusterError::io("read", path));
-        let damaged = |path: &Path, why: String| ClusterError::Damaged { path: path.into(), why };
+        let damaged =
+            |path: &Path, reason: String| ClusterError::Damaged { path: path.into(), reason };
+
         let (ca, token) = (self.layout.ca(), self.layout.token());
         let credentials = CredentialsFile {
             addresses: vec![self.address()],
-            ca: trusted_cas_from_pem(&read(&ca)?).map_err(|e| damaged(&ca, e.to_string()))?,
+            ca: trusted_cas_from_pem(&read(&ca)?)
+                .map_err(|error| damaged(&ca, error.to_string()))?,
             token: Some(
                 read(&token)?
                     .trim()
@@ -112,6 +124,7 @@ impl Cluster {
                     .map_err(|_| damaged(&token, "it does not contain a valid token".into()))?,
             ),
         };
+
         let path = self.layout.credentials();
         credentials.save(&path).map_err(|error| {
             ClusterError::io("write", &path)(std::io::Error::other(error.to_string()))
@@ -121,6 +134,7 @@ impl Cluster {
     fn start_agent(&mut self, agent: &AgentOptions) -> Result<(), ClusterError> {
         let dir = self.layout.agent(&agent.name);
         std::fs::create_dir_all(&dir).map_err(ClusterError::io("create directory", &dir))?;
+
         let mut command = self.command(&agent.name)?;
         command.arg("agent").arg("--dir").arg(&dir).args(["--node", &agent.name]);
         command.args(["--advertise", "127.0.0.1", "--network", "local"]);
@@ -130,6 +144,7 @@ impl Cluster {
         // the directory.
         command.arg("--environments").arg(&self.options.environments);
         command.arg("--simulate-gpus").arg(agent.simulated_gpus.to_string());
+
         if let Some(milli) = agent.cpu_milli {
             command.arg("--cpus").arg(format!("{}.{:03}", milli / 1_000, milli % 1_000));
         }
@@ -144,16 +159,19 @@ impl Cluster {
             command.arg("--mount").arg(mount);
         }
         command.args(&agent.flags);
+
         if !dir.join("identity.pem").exists() {
-            let said = self.verb(&["token", "create", "agent", &agent.name, "-o", "json"])?;
-            let created: TokenCreateOutput = parse_command_output("token create", &said)?;
+            let stdout = self.verb(&["token", "create", "agent", &agent.name, "-o", "json"])?;
+            let created: TokenCreateOutput = parse_command_output("token create", &stdout)?;
             // Pass the token in the environment, because every user on the host can read a command
             // line.
             command.env("RUNYARD_JOIN", format!("{}@{}", created.token, self.address()));
         }
+
         let mut process = self.spawn(&agent.name, command)?;
         let identity = dir.join("identity.pem");
-        let joined = self.wait_for(&agent.name, &mut process, || identity.exists().then_some(()));
+        let joined =
+            self.wait_until_ready(&agent.name, &mut process, || identity.exists().then_some(()));
         self.processes.insert(agent.name.clone(), SupervisedProcess::new(process));
         joined
     }
@@ -163,17 +181,18 @@ impl Cluster {
     fn gateway_port(
         &mut self,
         agent: &AgentOptions,
-        wanted: SocketAddr,
+        configured: SocketAddr,
     ) -> Result<u16, ClusterError> {
-        let known = self.ports.gateways.get(&agent.name).copied();
-        let port = match (wanted.port(), known) {
+        let saved_port = self.ports.gateways.get(&agent.name).copied();
+        let port = match (configured.port(), saved_port) {
             (0, Some(port)) => port,
-            (0, None) => ports::free(wanted.ip()).map_err(ClusterError::io(
+            (0, None) => ports::find_free_port(configured.ip()).map_err(ClusterError::io(
                 "allocate a port on",
-                Path::new(&wanted.ip().to_string()),
+                Path::new(&configured.ip().to_string()),
             ))?,
             (port, _) => port,
         };
+
         self.ports.gateways.insert(agent.name.clone(), port);
         self.ports.save(&self.layout.ports())?;
         Ok(port)
@@ -189,7 +208,8 @@ impl Cluster {
                 .open(&path)
                 .map_err(ClusterError::io("open", &path))
         };
-        let mut command = self.bare();
+
+        let mut command = self.base_command();
         command.env("RUNYARD_LOG", &self.options.log);
         command.stdin(Stdio::null()).stdout(open()?).stderr(open()?);
         // Ctrl-C in a terminal must reach only the supervisor, which then stops the others in
@@ -199,10 +219,10 @@ impl Cluster {
     }
 
     /// Builds a `runyard` command that inherits no `RUNYARD_*` variables.
-    fn bare(&self) -> Command {
+    fn base_command(&self) -> Command {
         let mut command = Command::new(&self.options.binary);
-        let ours = std::env::vars_os().map(|(name, _)| name);
-        for name in ours.filter(|name| name.to_string_lossy().starts_with("RUNYARD_")) {
+        let inherited = std::env::vars_os().map(|(name, _)| name);
+        for name in inherited.filter(|name| name.to_string_lossy().starts_with("RUNYARD_")) {
             command.env_remove(name);
         }
         command.envs(&self.options.env).current_dir(&self.layout.root);
@@ -214,27 +234,29 @@ impl Cluster {
         let process = ManagedProcess::own(child);
         let text = serde_json::to_string(&process.identity)
             .expect("a process identity serializes to JSON");
-        replace(&self.layout.pid(name), &text)?;
+        replace_file(&self.layout.pid(name), &text)?;
         Ok(process)
     }
 
-    fn wait_for<T>(
+    fn wait_until_ready<T>(
         &self,
         name: &str,
         process: &mut ManagedProcess,
-        mut ready: impl FnMut() -> Option<T>,
+        mut poll_ready: impl FnMut() -> Option<T>,
     ) -> Result<T, ClusterError> {
-        let give_up = Instant::now() + READY_TIMEOUT;
+        let deadline = Instant::now() + READY_TIMEOUT;
         let log = self.layout.log(name);
         loop {
-            if let Some(found) = ready() {
-                return Ok(found);
+            if let Some(value) = poll_ready() {
+                return Ok(value);
             }
-            let (name, tail) = (name.to_owned(), || tail(&log, TAIL));
-            if let Some(how) = process.ended() {
-                return Err(ClusterError::Ended { name, how, tail: tail(), log });
+
+            let name = name.to_owned();
+            let tail = || tail(&log, LOG_TAIL_LINES);
+            if let Some(exit_status) = process.ended() {
+                return Err(ClusterError::Ended { name, exit_status, tail: tail(), log });
             }
-            if Instant::now() >= give_up {
+            if Instant::now() >= deadline {
                 let seconds = READY_TIMEOUT.as_secs();
                 return Err(ClusterError::ReadyTimeout { name, seconds, tail: tail(), log });
             }
@@ -244,20 +266,19 @@ impl Cluster {
 
     /// Runs a `runyard` command against the cluster and returns its stdout.
     pub fn verb(&self, args: &[&str]) -> Result<String, ClusterError> {
-        let mut command = self.bare();
+        let mut command = self.base_command();
         command.args(args).stdin(Stdio::null());
         for (name, value) in self.client_env() {
             command.env(name, value);
         }
-        let verb = || args.iter().take(2).copied().collect::<Vec<_>>().join(" ");
-        let done = command.output().map_err(ClusterError::io("start", &self.options.binary))?;
-        match done.status.success() {
-            true => Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
-            false => {
-                let said = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-                Err(ClusterError::Verb { verb: verb(), said })
-            }
+
+        let output = command.output().map_err(ClusterError::io("start", &self.options.binary))?;
+        if !output.status.success() {
+            let verb = args.iter().take(2).copied().collect::<Vec<_>>().join(" ");
+            let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+            return Err(ClusterError::Verb { verb, message });
         }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     /// Returns the environment variables that point the CLI at this cluster.
@@ -276,5 +297,5 @@ fn parse_command_output<'a, T: Deserialize<'a>>(
     text: &'a str,
 ) -> Result<T, ClusterError> {
     serde_json::from_str(text)
-        .map_err(|error| ClusterError::Verb { verb: verb.into(), said: error.to_string() })
+        .map_err(|error| ClusterError::Verb { verb: verb.into(), message: error.to_string() })
 }

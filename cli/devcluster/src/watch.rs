@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use runyard_transport::retry::Backoff;
+
 use super::{Cluster, ClusterError, ManagedProcess};
 
-const RESTART_DELAY: Duration = Duration::from_millis(200);
-const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 /// After this much uptime a process is not crash-looping, and its backoff is reset.
 const STABLE_UPTIME: Duration = Duration::from_secs(60);
 
@@ -13,15 +14,16 @@ const STABLE_UPTIME: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct SupervisedProcess {
     pub(super) process: ManagedProcess,
-    since: Instant,
-    pause: Duration,
+    started_at: Instant,
+    /// Restarts since the process was last stable.
+    restarts: u32,
     /// When to restart the process.
-    again: Option<Instant>,
+    restart_at: Option<Instant>,
 }
 
 impl SupervisedProcess {
     pub(super) fn new(process: ManagedProcess) -> Self {
-        Self { process, since: Instant::now(), pause: RESTART_DELAY, again: None }
+        Self { process, started_at: Instant::now(), restarts: 0, restart_at: None }
     }
 }
 
@@ -39,37 +41,39 @@ pub enum SupervisorEvent {
 impl Cluster {
     /// Checks every process once, and restarts those whose backoff has elapsed.
     pub fn watch(&mut self) -> Vec<SupervisorEvent> {
-        let mut changes = Vec::new();
+        let mut events = Vec::new();
         for name in self.names() {
-            let Some(watched) = self.processes.get_mut(&name) else { continue };
-            let Some(how) = watched.process.ended() else { continue };
-            match watched.again {
+            let Some(supervised) = self.processes.get_mut(&name) else { continue };
+            let Some(exit_status) = supervised.process.ended() else { continue };
+
+            match supervised.restart_at {
                 None => {
-                    if watched.since.elapsed() > STABLE_UPTIME {
-                        watched.pause = RESTART_DELAY;
+                    if supervised.started_at.elapsed() > STABLE_UPTIME {
+                        supervised.restarts = 0;
                     }
-                    let pause = watched.pause;
-                    watched.again = Some(Instant::now() + pause);
-                    changes.push(SupervisorEvent::Died { name, how, pause });
+                    let pause = RESTART_BACKOFF.ceiling(supervised.restarts);
+                    supervised.restart_at = Some(Instant::now() + pause);
+                    events.push(SupervisorEvent::Died { name, how: exit_status, pause });
                 }
-                Some(at) if Instant::now() < at => {}
+                Some(restart_at) if Instant::now() < restart_at => {}
                 Some(_) => {
-                    let pause = (watched.pause * 2).min(RESTART_DELAY_MAX);
-                    changes.push(self.again(&name, pause));
+                    let restarts = supervised.restarts + 1;
+                    events.push(self.restart(&name, restarts));
                 }
             }
         }
-        changes
+        events
     }
 
-    fn again(&mut self, name: &str, pause: Duration) -> SupervisorEvent {
+    fn restart(&mut self, name: &str, restarts: u32) -> SupervisorEvent {
         let outcome = self.start_one(name);
-        if let Some(watched) = self.processes.get_mut(name) {
-            watched.pause = pause;
+        if let Some(supervised) = self.processes.get_mut(name) {
+            supervised.restarts = restarts;
             // Clear the restart time even after a failed start: the next check sees whether the
             // process is alive.
-            watched.again = None;
+            supervised.restart_at = None;
         }
+
         match outcome {
             Ok(()) => SupervisorEvent::Restarted { name: name.to_owned() },
             Err(error) => SupervisorEvent::Failed { name: name.to_owned(), error },

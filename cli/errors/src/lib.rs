@@ -100,6 +100,7 @@ pub struct ExitOutcome(pub u8);
 impl ExitOutcome {
     /// Success.
     pub const OK: Self = Self(0);
+
     /// Returns the outcome with the exit code of `kind`.
     pub const fn of(kind: CliErrorKind) -> Self {
         Self(kind.code())
@@ -111,32 +112,39 @@ impl CliError {
     pub fn new(kind: CliErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), help: None, source: None }
     }
+
     /// Creates a `Usage` error.
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(CliErrorKind::Usage, message)
     }
+
     /// Creates a `NotFound` error.
     pub fn not_found(message: impl Into<String>) -> Self {
         Self::new(CliErrorKind::NotFound, message)
     }
+
     /// Creates a `Failed` error.
     pub fn failed(message: impl Into<String>) -> Self {
         Self::new(CliErrorKind::Failed, message)
     }
+
     /// Adds a hint on how to fix the error.
     pub fn help(mut self, help: impl Into<String>) -> Self {
         self.help = Some(help.into());
         self
     }
+
     /// Adds the cause.
     pub fn because(mut self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         self.source = Some(source.into());
         self
     }
+
     /// Returns the message, without causes.
     pub fn message(&self) -> &str {
         &self.message
     }
+
     /// Replaces the message.
     pub fn with_message(mut self, message: impl Into<String>) -> Self {
         self.message = message.into();
@@ -145,25 +153,25 @@ impl CliError {
 
     /// Returns the messages of the causes, without duplicates.
     fn causes(&self) -> Vec<String> {
-        let mut shown = self.message.clone();
-        let mut sentences = Vec::new();
+        let mut text_so_far = self.message.clone();
+        let mut messages = Vec::new();
         let mut cause = self.source();
         while let Some(error) = cause {
-            let sentence = error.to_string();
+            let message = error.to_string();
             // Wrapper errors often repeat their source's message.
-            if !shown.contains(&sentence) {
-                shown.push_str(&sentence);
-                sentences.push(sentence);
+            if !text_so_far.contains(&message) {
+                text_so_far.push_str(&message);
+                messages.push(message);
             }
             cause = error.source();
         }
-        sentences
+        messages
     }
 
     /// Formats the message and its causes as one line.
     pub fn to_single_line(&self) -> String {
-        let sentences = std::iter::once(self.message.clone()).chain(self.causes());
-        sentences.collect::<Vec<_>>().join(": ")
+        let messages = std::iter::once(self.message.clone()).chain(self.causes());
+        messages.collect::<Vec<_>>().join(": ")
     }
 
     /// Returns the machine-readable form: `{"error": {kind, code, message, causes, help}}`.

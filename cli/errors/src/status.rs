@@ -7,13 +7,15 @@ use super::{CliError, CliErrorKind};
 impl From<tonic::Status> for CliError {
     fn from(status: tonic::Status) -> Self {
         use tonic::Code;
+
         let message = match status.message() {
             "" => status.code().description().to_owned(),
             text => text.to_owned(),
         };
-        let unreachable = |help: &str| {
+        let unreachable_error = |help: &str| {
             Self::new(CliErrorKind::Unreachable, "no coordinator responded").help(help.to_owned())
         };
+
         let error = match status.code() {
             Code::Ok => Self::new(CliErrorKind::Internal, "received a response without a message"),
             Code::Unauthenticated => Self::new(CliErrorKind::Auth, message)
@@ -31,11 +33,13 @@ impl From<tonic::Status> for CliError {
                     .help("check the coordinators with `runyard cluster status`")
             }
             Code::Unavailable => {
-                return unreachable("is the coordinator running? Check with `runyard doctor`")
-                    .because(status);
+                return unreachable_error(
+                    "is the coordinator running? Check with `runyard doctor`",
+                )
+                .because(status);
             }
             Code::DeadlineExceeded => {
-                return unreachable(
+                return unreachable_error(
                     "the request timed out; check the connection with `runyard doctor`",
                 )
                 .because(status);
@@ -45,12 +49,14 @@ impl From<tonic::Status> for CliError {
             Code::Unimplemented => Self::failed("the coordinator does not support this request")
                 .help("it may be older than this client; compare versions with `runyard version`"),
             Code::Unknown if StdError::source(&status).is_some() => {
-                return unreachable("check the connection with `runyard doctor`").because(status);
+                return unreachable_error("check the connection with `runyard doctor`")
+                    .because(status);
             }
             Code::Internal | Code::DataLoss | Code::Unknown => {
                 Self::new(CliErrorKind::Internal, message)
             }
         };
+
         match StdError::source(&status) {
             Some(_) => error.because(status),
             None => error,

@@ -19,12 +19,12 @@ impl From<runyard_transport::contexts::ContextError> for CliError {
 
 impl From<DialError> for CliError {
     fn from(error: DialError) -> Self {
-        let (message, (kind, help)) = (error.to_string(), remedy(&error));
-        Self::new(kind, message).help(help).because(error)
+        let (kind, help) = kind_and_help(&error);
+        Self::new(kind, error.to_string()).help(help).because(error)
     }
 }
 
-fn remedy(error: &DialError) -> (CliErrorKind, &'static str) {
+fn kind_and_help(error: &DialError) -> (CliErrorKind, &'static str) {
     match error {
         DialError::NoAddress | DialError::Address { .. } => {
             (CliErrorKind::Usage, "use HOST:PORT, e.g. trainer.example.org:7443")
@@ -42,9 +42,11 @@ fn remedy(error: &DialError) -> (CliErrorKind, &'static str) {
         // An error from a coordinator that responded is more informative than any number of
         // unreachable ones.
         DialError::All { errors } => {
-            let told =
-                errors.iter().map(remedy).find(|(kind, _)| *kind != CliErrorKind::Unreachable);
-            told.unwrap_or(UNREACHABLE)
+            let from_responder = errors
+                .iter()
+                .map(kind_and_help)
+                .find(|(kind, _)| *kind != CliErrorKind::Unreachable);
+            from_responder.unwrap_or(UNREACHABLE)
         }
         _ => UNREACHABLE,
     }

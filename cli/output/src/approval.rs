@@ -10,7 +10,7 @@ pub fn stages_awaiting_approval(run: &v1::Run) -> impl Iterator<Item = &v1::Stag
 }
 
 pub(crate) fn awaits_approval(stage: &v1::Stage) -> bool {
-    stage.approval.as_ref().is_some_and(|it| it.state == "waiting")
+    stage.approval.as_ref().is_some_and(|approval| approval.state == "waiting")
 }
 
 /// Says how to approve a waiting stage, or who decided, when and why. The text is not escaped.

@@ -14,17 +14,25 @@ pub enum ColorChoice {
 ///
 /// Precedence: the flag, `NO_COLOR`, `CLICOLOR_FORCE`, `TERM=dumb`, `CLICOLOR=0`, and finally
 /// whether the stream is a terminal.
-pub fn enabled(choice: ColorChoice, tty: bool, var: impl Fn(&str) -> Option<String>) -> bool {
-    let set = |name| var(name).is_some_and(|value| !value.is_empty());
+pub fn enabled(
+    choice: ColorChoice,
+    is_terminal: bool,
+    var: impl Fn(&str) -> Option<String>,
+) -> bool {
+    let is_set = |name| var(name).is_some_and(|value| !value.is_empty());
     match choice {
         ColorChoice::Always => true,
         ColorChoice::Never => false,
-        ColorChoice::Auto if set("NO_COLOR") => false,
-        ColorChoice::Auto if var("CLICOLOR_FORCE").is_some_and(|v| !v.is_empty() && v != "0") => {
+        ColorChoice::Auto if is_set("NO_COLOR") => false,
+        ColorChoice::Auto
+            if var("CLICOLOR_FORCE").is_some_and(|value| !value.is_empty() && value != "0") =>
+        {
             true
         }
         ColorChoice::Auto => {
-            tty && var("TERM").as_deref() != Some("dumb") && var("CLICOLOR").as_deref() != Some("0")
+            is_terminal
+                && var("TERM").as_deref() != Some("dumb")
+                && var("CLICOLOR").as_deref() != Some("0")
         }
     }
 }

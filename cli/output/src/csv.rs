@@ -16,12 +16,13 @@ pub(super) fn line<'a>(fields: impl IntoIterator<Item = &'a str>) -> String {
 /// Formats one field. To prevent formula injection, a field that a spreadsheet would evaluate is
 /// prefixed with `'`, unless it is a number.
 fn field(value: &str) -> String {
-    let formula =
+    let is_formula =
         value.starts_with(['=', '+', '-', '@', '\t', '\r']) && value.parse::<f64>().is_err();
-    let guarded = if formula { format!("'{value}") } else { value.to_owned() };
-    match guarded.contains([',', '"', '\n', '\r']) {
-        true => format!("\"{}\"", guarded.replace('"', "\"\"")),
-        false => guarded,
+    let guarded = if is_formula { format!("'{value}") } else { value.to_owned() };
+    if guarded.contains([',', '"', '\n', '\r']) {
+        format!("\"{}\"", guarded.replace('"', "\"\""))
+    } else {
+        guarded
     }
 }
 

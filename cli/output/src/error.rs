@@ -3,16 +3,16 @@
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome};
 
 /// Prints an error to stderr, as text or JSON, and returns its exit code.
-pub fn report(error: &CliError, json: bool) -> ExitOutcome {
+pub fn report(error: &CliError, as_json: bool) -> ExitOutcome {
     use std::io::Write as _;
+
     let exit = ExitOutcome::of(error.kind);
     if error.kind == CliErrorKind::OutputClosed {
         return exit;
     }
-    let text = match json {
-        true => format!("{}\n", error.to_json()),
-        false => escape_error_text(&error.render()),
-    };
+
+    let text =
+        if as_json { format!("{}\n", error.to_json()) } else { escape_error_text(&error.render()) };
     // If stderr is closed, there is nowhere to report the failure.
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
     exit

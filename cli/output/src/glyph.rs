@@ -25,6 +25,7 @@ impl Tone {
             Self::Muted => Color::DarkGrey,
         }
     }
+
     /// Returns the style for text outside a table.
     pub const fn style(self) -> anstyle::Style {
         use anstyle::{AnsiColor, Style};

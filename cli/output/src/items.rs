@@ -36,19 +36,20 @@ impl StreamingList {
 
     /// Formats the next item.
     pub fn item(&mut self, value: &Value) -> Result<String> {
-        let first = self.count == 0;
+        let is_first = self.count == 0;
         self.count += 1;
+
         Ok(match &self.format {
             Some(OutputFormat::Template(template)) => template.line(value)?,
             Some(OutputFormat::Json) => {
-                let before = if first { self.head() } else { ",\n".to_owned() };
-                format!("{before}    {value}")
+                let prefix = if is_first { self.json_header() } else { ",\n".to_owned() };
+                format!("{prefix}    {value}")
             }
             Some(OutputFormat::Yaml) => {
-                let before = if first { self.yaml_head("") } else { String::new() };
+                let prefix = if is_first { self.yaml_header("") } else { String::new() };
                 let item = yaml::document(&json!([value]));
                 let indented: String = item.lines().map(|line| format!("  {line}\n")).collect();
-                format!("{before}{indented}")
+                format!("{prefix}{indented}")
             }
             _ => format!("{value}\n"),
         })
@@ -57,16 +58,16 @@ impl StreamingList {
     /// Returns the text that closes the document.
     pub fn end(self) -> String {
         match (&self.format, self.count) {
-            (Some(OutputFormat::Json), 0) => format!("{}]\n}}\n", self.head().trim_end()),
+            (Some(OutputFormat::Json), 0) => format!("{}]\n}}\n", self.json_header().trim_end()),
             (Some(OutputFormat::Json), _) => "\n  ]\n}\n".into(),
-            (Some(OutputFormat::Yaml), 0) => self.yaml_head(" []"),
+            (Some(OutputFormat::Yaml), 0) => self.yaml_header(" []"),
             _ => String::new(),
         }
     }
 
     /// Returns the start of the JSON document. A streamed list is not read at a single index, so
     /// `index` is 0.
-    fn head(&self) -> String {
+    fn json_header(&self) -> String {
         let age = match self.age_ms {
             0 => String::new(),
             age_ms => format!("  \"age_ms\": {age_ms},\n"),
@@ -74,7 +75,7 @@ impl StreamingList {
         format!("{{\n  \"api_version\": \"{API_VERSION}\",\n{age}  \"index\": 0,\n  \"items\": [\n")
     }
 
-    fn yaml_head(&self, items: &str) -> String {
+    fn yaml_header(&self, items: &str) -> String {
         let age = match self.age_ms {
             0 => String::new(),
             age_ms => format!("age_ms: {age_ms}\n"),

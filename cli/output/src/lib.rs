@@ -9,11 +9,11 @@ mod csv;
 mod error;
 mod glyph;
 mod items;
-mod look;
 mod markdown;
 mod printer;
 mod progress;
 mod progress_choice;
+mod render_options;
 mod screen;
 mod stage_summary;
 mod sweep_summary;
@@ -29,10 +29,10 @@ pub use color::{ColorChoice, enabled as color_enabled};
 pub use error::report;
 pub use glyph::{Tone, glyph, run_state_label, tone};
 pub use items::StreamingList;
-pub use look::RenderOptions;
 pub use printer::{Printer, PrinterOptions, now_ms};
 pub use progress::{ByteProgress, Progress};
 pub use progress_choice::ProgressChoice;
+pub use render_options::RenderOptions;
 pub use runyard_text::{
     Sanitiser, TailScreen, code_block, escape_markdown, join_lines, plain, shorten,
 };

@@ -4,14 +4,15 @@ use runyard_text::escape_markdown;
 
 /// Formats a table with the given headings.
 pub(super) fn table(titles: &[String], rows: impl Iterator<Item = Vec<String>>) -> String {
-    let line = |cells: &[String]| {
+    let format_row = |cells: &[String]| {
         let cells: Vec<String> = cells.iter().map(|cell| escape_markdown(cell)).collect();
         format!("| {} |\n", cells.join(" | "))
     };
-    let mut out = line(titles);
+
+    let mut out = format_row(titles);
     out.push_str(&format!("|{}\n", "---|".repeat(titles.len())));
     for row in rows {
-        out.push_str(&line(&row));
+        out.push_str(&format_row(&row));
     }
     out
 }

@@ -3,7 +3,6 @@
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use runyard_errors::{CliError, CliErrorKind, Result};
 use serde_json::Value;
@@ -11,8 +10,8 @@ use serde_json::Value;
 use crate::color;
 use crate::color::ColorChoice;
 use crate::items::StreamingList;
-use crate::look::RenderOptions;
 use crate::progress_choice::ProgressChoice;
+use crate::render_options::RenderOptions;
 use crate::table::Table;
 use crate::view::API_VERSION;
 use crate::{OutputFormat, Printable, yaml};
@@ -30,11 +29,11 @@ pub struct Printer {
     /// The terminal's width, or `None` if stderr is not a terminal.
     pub stderr_width: Option<u16>,
     pub progress: ProgressChoice,
-    look: RenderOptions,
+    render_options: RenderOptions,
     /// Maximum staleness of the data shown, in milliseconds; 0 if it is current.
     age_ms: Arc<AtomicU64>,
     /// The staleness warning, until it has been printed.
-    age_note: Arc<Mutex<Option<String>>>,
+    staleness_note: Arc<Mutex<Option<String>>>,
 }
 
 /// The user's output settings.
@@ -49,45 +48,46 @@ pub struct PrinterOptions {
 
 impl Printer {
     /// Creates a printer for this process's stdout and stderr.
-    pub fn new(choices: PrinterOptions) -> Self {
+    pub fn new(options: PrinterOptions) -> Self {
         let var = |name: &str| std::env::var(name).ok();
         let stdout_tty = std::io::stdout().is_terminal();
         let stderr_tty = std::io::stderr().is_terminal();
-        let wide = choices.format == Some(OutputFormat::Wide);
+        let is_wide = options.format == Some(OutputFormat::Wide);
         let columns = var("COLUMNS").and_then(|text| text.parse().ok()).or_else(terminal_columns);
+
         Self {
-            format: choices.format,
-            quiet: choices.quiet,
-            raw: choices.raw,
+            format: options.format,
+            quiet: options.quiet,
+            raw: options.raw,
             stdout_tty,
             stderr_tty,
-            stderr_width: columns.filter(|_| stderr_tty),
-            stderr_color: color::enabled(choices.color, stderr_tty, var),
-            progress: choices.progress,
-            look: RenderOptions {
+            stderr_width: if stderr_tty { columns } else { None },
+            stderr_color: color::enabled(options.color, stderr_tty, var),
+            progress: options.progress,
+            render_options: RenderOptions {
                 now_ms: now_ms(),
-                wide,
-                width: columns.filter(|_| stdout_tty && !wide),
-                color: color::enabled(choices.color, stdout_tty, var),
+                wide: is_wide,
+                width: if stdout_tty && !is_wide { columns } else { None },
+                color: color::enabled(options.color, stdout_tty, var),
             },
             age_ms: Arc::default(),
-            age_note: Arc::default(),
+            staleness_note: Arc::default(),
         }
     }
 
-    /// Marks later output as up to `age_ms` old, for the reason `why`. Structured documents get an
+    /// Marks later output as up to `age_ms` old, for the reason `reason`. Structured documents get an
     /// `age_ms` field.
     ///
     /// The warning is deferred until the first output, because there may be none.
-    pub fn set_staleness(&self, why: &str, age_ms: u64) {
+    pub fn set_staleness(&self, reason: &str, age_ms: u64) {
         self.age_ms.store(age_ms, Ordering::Relaxed);
         let seconds = age_ms.div_ceil(1_000);
-        let note = format!("{why}this output may be up to {seconds} s old");
-        *self.age_note.lock().unwrap_or_else(PoisonError::into_inner) = Some(note);
+        let note = format!("{reason}this output may be up to {seconds} s old");
+        *self.staleness_note.lock().unwrap_or_else(PoisonError::into_inner) = Some(note);
     }
 
     fn print_staleness_note(&self) {
-        let note = self.age_note.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let note = self.staleness_note.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(note) = note {
             self.warn(&note);
         }
@@ -107,36 +107,40 @@ impl Printer {
 
     /// Returns the render options, with the current time.
     pub fn look(&self) -> RenderOptions {
-        RenderOptions { now_ms: now_ms(), ..self.look.clone() }
+        RenderOptions { now_ms: now_ms(), ..self.render_options.clone() }
     }
 
     /// Prints a value in the selected format.
-    pub fn show(&self, thing: &dyn Printable) -> Result<()> {
+    pub fn show(&self, printable: &dyn Printable) -> Result<()> {
         self.print_staleness_note();
-        let look = self.look();
+        let options = self.look();
         let format = match &self.format {
             None if self.quiet => &OutputFormat::Name,
             None => &OutputFormat::Table,
             Some(format) => format,
         };
+
         let text = match format {
-            OutputFormat::Table | OutputFormat::Wide => match thing.text(&look) {
+            OutputFormat::Table | OutputFormat::Wide => match printable.text(&options) {
                 Some(text) => text,
-                None => self.table(&thing.table(&look), &look),
+                None => self.table(&printable.table(&options), &options),
             },
-            OutputFormat::Json => pretty(&self.document(thing.json()?)),
-            OutputFormat::Yaml => yaml::document(&self.document(thing.json()?)),
-            OutputFormat::Jsonl => lines(&self.document(thing.json()?)),
+            OutputFormat::Json => pretty_json(&self.document(printable.json()?)),
+            OutputFormat::Yaml => yaml::document(&self.document(printable.json()?)),
+            OutputFormat::Jsonl => json_lines(&self.document(printable.json()?)),
             OutputFormat::Name => {
-                thing.names().iter().map(|n| format!("{}\n", super::plain(n))).collect()
+                printable.names().iter().map(|name| format!("{}\n", super::plain(name))).collect()
             }
-            OutputFormat::Csv => thing.table(&look).csv(),
-            OutputFormat::Template(template) => template.render(&self.document(thing.json()?))?,
-            OutputFormat::Markdown => match thing.markdown(&look) {
+            OutputFormat::Csv => printable.table(&options).csv(),
+            OutputFormat::Template(template) => {
+                template.render(&self.document(printable.json()?))?
+            }
+            OutputFormat::Markdown => match printable.markdown(&options) {
                 Some(text) => text,
-                None => thing.table(&look).markdown(&look),
+                None => printable.table(&options).markdown(&options),
             },
         };
+
         self.data(text.as_bytes())
     }
 
@@ -145,9 +149,9 @@ impl Printer {
     pub fn answer(&self, value: &Value) -> Result<()> {
         let value = || self.document(value.clone());
         match &self.format {
-            Some(OutputFormat::Json) => self.data(pretty(&value()).as_bytes()),
+            Some(OutputFormat::Json) => self.data(pretty_json(&value()).as_bytes()),
             Some(OutputFormat::Yaml) => self.data(yaml::document(&value()).as_bytes()),
-            Some(OutputFormat::Jsonl) => self.data(lines(&value()).as_bytes()),
+            Some(OutputFormat::Jsonl) => self.data(json_lines(&value()).as_bytes()),
             Some(OutputFormat::Template(template)) => {
                 self.data(template.render(&value())?.as_bytes())
             }
@@ -155,11 +159,11 @@ impl Printer {
         }
     }
 
-    fn table(&self, table: &Table, look: &RenderOptions) -> String {
+    fn table(&self, table: &Table, options: &RenderOptions) -> String {
         if let Some(note) = table.empty_note() {
             self.note(note);
         }
-        table.render(look)
+        table.render(options)
     }
 
     /// Writes bytes to stdout.
@@ -199,11 +203,12 @@ impl Printer {
         if !self.is_structured_format() {
             return parts.iter().try_for_each(|(_, part)| self.show(*part));
         }
+
         let mut document = serde_json::Map::new();
         for (key, part) in parts {
-            match (key.is_empty(), part.json()?) {
-                (true, Value::Object(fields)) => document.extend(fields),
-                (_, value) => drop(document.insert((*key).to_owned(), value)),
+            match part.json()? {
+                Value::Object(fields) if key.is_empty() => document.extend(fields),
+                value => drop(document.insert((*key).to_owned(), value)),
             }
         }
         self.answer(&Value::Object(document))
@@ -245,12 +250,12 @@ impl Printer {
     }
 }
 
-fn pretty(value: &Value) -> String {
+fn pretty_json(value: &Value) -> String {
     format!("{value:#}\n")
 }
 
 /// Formats a value as JSON Lines: one line per item of a list, or a single line otherwise.
-fn lines(value: &Value) -> String {
+fn json_lines(value: &Value) -> String {
     match value.get("items").and_then(|items| items.as_array()) {
         Some(items) => items.iter().map(|item| format!("{item}\n")).collect(),
         None => format!("{value}\n"),
@@ -263,8 +268,7 @@ pub fn now_ms() -> u64 {
     if let Some(fixed) = std::env::var("RUNYARD_NOW_MS").ok().and_then(|text| text.parse().ok()) {
         return fixed;
     }
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    runyard_support::wall_ms()
 }
 
 /// Returns the width of the terminal on stderr or stdout.

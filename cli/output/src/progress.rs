@@ -21,14 +21,15 @@ const STAGES_SHOWN: usize = 16;
 
 impl ProgressChoice {
     /// Resolves `auto` to a concrete mode.
-    fn settle(self, tty: bool, quiet: bool, var: impl Fn(&str) -> Option<String>) -> Self {
+    fn resolve(self, is_terminal: bool, quiet: bool, var: impl Fn(&str) -> Option<String>) -> Self {
         match self {
             Self::Auto if quiet => Self::None,
             Self::Auto => {
-                let ci = var("CI").is_some_and(|v| !v.is_empty() && v != "false");
-                match tty && !ci && var("TERM").as_deref() != Some("dumb") {
-                    true => Self::Tty,
-                    false => Self::Plain,
+                let is_ci = var("CI").is_some_and(|value| !value.is_empty() && value != "false");
+                if is_terminal && !is_ci && var("TERM").as_deref() != Some("dumb") {
+                    Self::Tty
+                } else {
+                    Self::Plain
                 }
             }
             chosen => chosen,
@@ -49,7 +50,7 @@ impl Progress {
     pub fn new(printer: &Printer) -> Self {
         let choice = printer
             .progress
-            .settle(printer.stderr_tty, printer.quiet, |name| std::env::var(name).ok());
+            .resolve(printer.stderr_tty, printer.quiet, |name| std::env::var(name).ok());
         let target = match choice {
             ProgressChoice::Tty => ProgressDrawTarget::stderr_with_hz(10),
             _ => ProgressDrawTarget::hidden(),
@@ -90,12 +91,12 @@ impl Progress {
         StageProgressBars {
             progress: self.clone(),
             bars: Vec::new(),
-            seen: BTreeMap::new(),
+            last_summaries: BTreeMap::new(),
             run: v1::Run::default(),
-            drawn: Instant::now(),
-            waits: None,
-            hold: String::new(),
-            warned: BTreeSet::new(),
+            drawn_at: Instant::now(),
+            wait_reason: None,
+            run_waiting_for: String::new(),
+            shown_warnings: BTreeSet::new(),
             failed_sweeps: BTreeSet::new(),
         }
     }
@@ -123,6 +124,7 @@ impl ByteProgress {
         self.bar.set_length(total);
         self.bar.set_position(done);
     }
+
     /// Removes the bar.
     pub fn finish(&self) {
         self.bar.finish_and_clear();
@@ -135,50 +137,51 @@ pub struct StageProgressBars {
     progress: Progress,
     bars: Vec<ProgressBar>,
     /// The summary last shown for each stage, or the milestone of a sweep.
-    seen: BTreeMap<String, String>,
+    last_summaries: BTreeMap<String, String>,
     /// The run's latest state, retained so that elapsed times can be redrawn.
     run: v1::Run,
     /// When the display was last drawn.
-    drawn: Instant,
+    drawn_at: Instant,
     /// The waiting stage and the reason it waits.
-    waits: Option<(String, String)>,
+    wait_reason: Option<(String, String)>,
     /// What the whole run was last shown to be waiting for.
-    hold: String,
+    run_waiting_for: String,
     /// The stages and task warnings that have been shown.
-    warned: BTreeSet<(String, String)>,
+    shown_warnings: BTreeSet<(String, String)>,
     /// The sweeps whose first failed trial has been shown.
     failed_sweeps: BTreeSet<String>,
 }
 
 impl StageProgressBars {
-    /// Awaits `coming`, and meanwhile redraws the elapsed times.
+    /// Awaits `future`, and meanwhile redraws the elapsed times.
     ///
     /// # Cancel safety
-    /// As cancel-safe as `coming`.
-    pub async fn until<T>(&mut self, coming: impl Future<Output = T>) -> T {
-        let mut coming = std::pin::pin!(coming);
+    /// As cancel-safe as `future`.
+    pub async fn until<T>(&mut self, future: impl Future<Output = T>) -> T {
+        let mut future = std::pin::pin!(future);
         loop {
             // Measure from the last draw, or frequent updates would postpone the tick forever.
-            let due = self.drawn + TICK_INTERVAL;
+            let next_tick = self.drawn_at + TICK_INTERVAL;
             tokio::select! {
-                come = &mut coming => return come,
+                output = &mut future => return output,
                 // Sleeping is cancel-safe.
-                () = tokio::time::sleep_until(due), if self.progress.is_live() => self.draw(),
+                () = tokio::time::sleep_until(next_tick), if self.progress.is_live() => self.draw(),
             }
         }
     }
 
     /// Shows why the run is waiting, unless the reason is unchanged.
-    pub fn waits(&mut self, why: &v1::WhyResponse) {
-        let now = Some(waits(why));
-        if self.waits == now {
+    pub fn waits(&mut self, response: &v1::WhyResponse) {
+        let new_reason = Some(waits(response));
+        if self.wait_reason == new_reason {
             return;
         }
-        self.waits = now;
-        match (self.progress.choice, &self.waits) {
+
+        self.wait_reason = new_reason;
+        match (self.progress.choice, &self.wait_reason) {
             (ProgressChoice::Tty, _) => self.draw(),
-            (ProgressChoice::Plain, Some((stage, words))) => {
-                self.progress.line(&format!("{} {stage}: {words}", glyph("queued")));
+            (ProgressChoice::Plain, Some((stage, reason))) => {
+                self.progress.line(&format!("{} {stage}: {reason}", glyph("queued")));
             }
             _ => {}
         }
@@ -186,22 +189,25 @@ impl StageProgressBars {
 
     /// Shows a run's current state.
     pub fn update(&mut self, run: &v1::Run) {
-        if self.hold != run.waiting_for {
-            self.hold.clone_from(&run.waiting_for);
-            if !self.hold.is_empty() {
-                let (name, hold) = (plain(&run.name), plain(&self.hold));
-                self.progress.line(&format!("{} {name} is waiting for {hold}", glyph("waiting")));
+        if self.run_waiting_for != run.waiting_for {
+            self.run_waiting_for.clone_from(&run.waiting_for);
+            if !self.run_waiting_for.is_empty() {
+                let (name, awaited) = (plain(&run.name), plain(&run.waiting_for));
+                self.progress
+                    .line(&format!("{} {name} is waiting for {awaited}", glyph("waiting")));
             }
         }
+
         self.warn_of_running_tasks(run);
         self.note_awaited_approvals(run);
         self.note_failed_trials(run);
+
         match self.progress.choice {
             ProgressChoice::Tty => {
                 self.run = run.clone();
                 self.draw();
             }
-            ProgressChoice::Plain => self.changes(run),
+            ProgressChoice::Plain => self.print_changes(run),
             ProgressChoice::Auto | ProgressChoice::None => {}
         }
     }
@@ -212,7 +218,7 @@ impl StageProgressBars {
         for stage in &run.stages {
             for task in stage.tasks.iter().filter(|task| task.state == "running") {
                 if !task.warning.is_empty()
-                    && self.warned.insert((stage.name.clone(), task.warning.clone()))
+                    && self.shown_warnings.insert((stage.name.clone(), task.warning.clone()))
                 {
                     let line = format!("warning: {}: {}", plain(&task.key), plain(&task.warning));
                     self.progress.bars.suspend(|| self.progress.printer.warn(&line));
@@ -226,7 +232,7 @@ impl StageProgressBars {
     fn note_awaited_approvals(&mut self, run: &v1::Run) {
         for stage in stages_awaiting_approval(run) {
             if let Some(text) = describe_approval(run, stage)
-                && self.warned.insert((stage.name.clone(), text.clone()))
+                && self.shown_warnings.insert((stage.name.clone(), text.clone()))
             {
                 let line = format!("{} {}", glyph("waiting"), plain(&text));
                 self.progress.bars.suspend(|| self.progress.printer.warn(&line));
@@ -246,57 +252,68 @@ impl StageProgressBars {
     }
 
     fn draw(&mut self) {
-        self.drawn = Instant::now();
-        let (run, now) = (&self.run, crate::printer::now_ms());
-        let width = run.stages.iter().map(|s| s.name.len()).max().unwrap_or(0);
+        self.drawn_at = Instant::now();
+        let run = &self.run;
+        let now = crate::printer::now_ms();
+
+        let name_width = run.stages.iter().map(|stage| stage.name.len()).max().unwrap_or(0);
         while self.bars.len() < run.stages.len().min(STAGES_SHOWN + 1) {
             let bar = self.progress.bars.add(ProgressBar::new_spinner());
             // Truncate to the terminal's width, because a wrapped line would not be erased.
             bar.set_style(style("{wide_msg}"));
             self.bars.push(bar);
         }
-        let color = self.progress.printer.stderr_color;
+
+        let use_color = self.progress.printer.stderr_color;
         // The width left after the glyph, the name and the spaces.
-        let room = self
+        let summary_width = self
             .progress
             .printer
             .stderr_width
-            .map(|all| usize::from(all).saturating_sub(width + 4));
+            .map(|columns| usize::from(columns).saturating_sub(name_width + 4));
+
         for (stage, bar) in run.stages.iter().take(STAGES_SHOWN).zip(&self.bars) {
-            let waits = self.waits.as_ref();
-            let waits = waits.filter(|(name, _)| stage.state == "queued" && *name == stage.name);
-            let words = match waits {
-                Some((_, why)) => cut(why, room.unwrap_or(usize::MAX)),
+            let wait_reason = self.wait_reason.as_ref();
+            let wait_reason =
+                wait_reason.filter(|(name, _)| stage.state == "queued" && *name == stage.name);
+            let summary = match wait_reason {
+                Some((_, reason)) => cut(reason, summary_width.unwrap_or(usize::MAX)),
                 None => words(stage, now),
             };
-            let style = if color { tone(&stage.state).style() } else { anstyle::Style::new() };
+            let style = if use_color { tone(&stage.state).style() } else { anstyle::Style::new() };
             bar.set_message(format!(
-                "{style}{}{style:#} {:width$}  {}",
+                "{style}{}{style:#} {:name_width$}  {}",
                 glyph(&stage.state),
                 plain(&stage.name),
-                words
+                summary
             ));
         }
+
         if run.stages.len() > STAGES_SHOWN {
             self.bars[STAGES_SHOWN]
                 .set_message(format!("  and {} more", run.stages.len() - STAGES_SHOWN));
         }
     }
 
-    fn changes(&mut self, run: &v1::Run) {
+    fn print_changes(&mut self, run: &v1::Run) {
         for stage in &run.stages {
             // Omit the elapsed time, so that only real changes print a line.
-            let words = words(stage, 0);
-            let seen = stage.sweep.as_ref().map_or_else(|| words.clone(), |s| milestone(stage, s));
-            if self.seen.get(&stage.name) != Some(&seen) {
-                let first = !self.seen.contains_key(&stage.name);
-                if !(first && matches!(stage.state.as_str(), "waiting" | "queued")) {
-                    let (glyph, name) = (glyph(&stage.state), plain(&stage.name));
-                    self.progress.line(&format!("{glyph} {name}: {words}"));
-                    further_checks(stage).for_each(|line| self.progress.line(&line));
-                }
-                self.seen.insert(stage.name.clone(), seen);
+            let summary = words(stage, 0);
+            let change_key = stage
+                .sweep
+                .as_ref()
+                .map_or_else(|| summary.clone(), |sweep| milestone(stage, sweep));
+            if self.last_summaries.get(&stage.name) == Some(&change_key) {
+                continue;
             }
+
+            let is_first = !self.last_summaries.contains_key(&stage.name);
+            if !(is_first && matches!(stage.state.as_str(), "waiting" | "queued")) {
+                let (glyph, name) = (glyph(&stage.state), plain(&stage.name));
+                self.progress.line(&format!("{glyph} {name}: {summary}"));
+                further_checks(stage).for_each(|line| self.progress.line(&line));
+            }
+            self.last_summaries.insert(stage.name.clone(), change_key);
         }
     }
 }
@@ -316,15 +333,15 @@ mod tests {
         let stage =
             v1::Stage { name: "train".into(), state: "running".into(), ..Default::default() };
         stages.update(&v1::Run { stages: vec![stage], ..Default::default() });
-        let first = stages.drawn;
+        let first = stages.drawn_at;
         stages.until(tokio::time::sleep(TICK_INTERVAL * 3 / 2)).await;
-        let second = stages.drawn;
+        let second = stages.drawn_at;
         assert!(second > first, "nothing came");
         let short = Duration::from_millis(20);
         while second.elapsed() < TICK_INTERVAL * 2 {
             stages.until(tokio::time::sleep(short)).await;
         }
-        assert!(stages.drawn > second, "much came");
+        assert!(stages.drawn_at > second, "much came");
     }
 
     #[test]
@@ -332,10 +349,10 @@ mod tests {
         use ProgressChoice::{self as P, Auto, Plain, Tty};
         let none = |_: &str| None;
         let ci = |name: &str| (name == "CI").then(|| "true".to_owned());
-        assert_eq!(Auto.settle(true, false, none), Tty);
-        assert_eq!(Auto.settle(false, false, none), Plain);
-        assert_eq!(Auto.settle(true, false, ci), Plain);
-        assert_eq!(Auto.settle(true, true, none), P::None);
-        assert_eq!(Tty.settle(false, true, ci), Tty, "a choice is a choice");
+        assert_eq!(Auto.resolve(true, false, none), Tty);
+        assert_eq!(Auto.resolve(false, false, none), Plain);
+        assert_eq!(Auto.resolve(true, false, ci), Plain);
+        assert_eq!(Auto.resolve(true, true, none), P::None);
+        assert_eq!(Tty.resolve(false, true, ci), Tty, "a choice is a choice");
     }
 }

@@ -21,31 +21,34 @@ const LEAVE: &[u8] = b"\x1b[?25h\x1b[?1049l";
 pub struct Screen {
     printer: Printer,
     /// Keyboard input and the saved terminal settings. `None` if stdin is not a terminal.
-    keys: Option<(File, Termios)>,
-    resized: Signal,
+    keyboard: Option<(File, Termios)>,
+    resize_signal: Signal,
 }
 
 impl Screen {
     /// Takes over the terminal on stdout, and reads keys from stdin.
     pub fn open(printer: &Printer) -> Result<Self> {
-        let failed = || "failed to set up the terminal".to_owned();
-        let resized = signal(SignalKind::window_change()).context(CliErrorKind::Failed, failed)?;
+        let failure_message = || "failed to set up the terminal".to_owned();
+        let resize_signal =
+            signal(SignalKind::window_change()).context(CliErrorKind::Failed, failure_message)?;
+
         let input = std::io::stdin();
-        let keys = match input.is_terminal() {
-            false => None,
-            true => {
-                let before = tcgetattr(&input).context(CliErrorKind::Failed, failed)?;
-                let mut plain = before.clone();
-                // Deliver keys immediately and without echo. Ctrl-C still raises a signal.
-                plain.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO);
-                let own = std::os::fd::AsFd::as_fd(&input).try_clone_to_owned();
-                let own = own.context(CliErrorKind::Failed, failed)?;
-                tcsetattr(&input, SetArg::TCSADRAIN, &plain)
-                    .context(CliErrorKind::Failed, failed)?;
-                Some((File::from_std(own.into()), before))
-            }
+        let keyboard = if input.is_terminal() {
+            let saved_settings =
+                tcgetattr(&input).context(CliErrorKind::Failed, failure_message)?;
+            let mut unbuffered = saved_settings.clone();
+            // Deliver keys immediately and without echo. Ctrl-C still raises a signal.
+            unbuffered.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO);
+            let stdin_copy = std::os::fd::AsFd::as_fd(&input).try_clone_to_owned();
+            let stdin_copy = stdin_copy.context(CliErrorKind::Failed, failure_message)?;
+            tcsetattr(&input, SetArg::TCSADRAIN, &unbuffered)
+                .context(CliErrorKind::Failed, failure_message)?;
+            Some((File::from_std(stdin_copy.into()), saved_settings))
+        } else {
+            None
         };
-        let screen = Self { printer: printer.clone(), keys, resized };
+
+        let screen = Self { printer: printer.clone(), keyboard, resize_signal };
         screen.printer.data(ENTER)?;
         Ok(screen)
     }
@@ -68,36 +71,37 @@ impl Screen {
     }
 
     /// Waits until it is time to redraw. Returns `false` if the user quits.
-    pub async fn wait(&mut self, every: Duration) -> bool {
+    pub async fn wait(&mut self, interval: Duration) -> bool {
         tokio::select! {
             // All branches are cancel-safe: a timer, signals, and a key read that the next call
             // resumes.
-            () = tokio::time::sleep(every) => true,
-            _ = self.resized.recv() => true,
-            () = left(&mut self.keys) => false,
+            () = tokio::time::sleep(interval) => true,
+            _ = self.resize_signal.recv() => true,
+            () = wait_for_quit(&mut self.keyboard) => false,
         }
     }
 
     /// Waits until the user quits.
     pub async fn left(&mut self) {
-        left(&mut self.keys).await;
+        wait_for_quit(&mut self.keyboard).await;
     }
 }
 
-async fn left(keys: &mut Option<(File, Termios)>) {
-    let typed = async {
-        let Some((keys, _)) = keys else { return std::future::pending().await };
+async fn wait_for_quit(keyboard: &mut Option<(File, Termios)>) {
+    let quit_key = async {
+        let Some((keyboard, _)) = keyboard else { return std::future::pending().await };
         let mut key = [0];
         // End of input also quits.
-        while matches!(keys.read(&mut key).await, Ok(1..)) {
+        while matches!(keyboard.read(&mut key).await, Ok(1..)) {
             // 0x1b is Escape. 0x03 is Ctrl-C on a terminal that does not turn it into a signal.
             if matches!(key[0], b'q' | b'Q' | 0x1b | 0x03) {
                 break;
             }
         }
     };
+
     tokio::select! {
-        () = typed => {}
+        () = quit_key => {}
         _ = tokio::signal::ctrl_c() => {}
     }
 }
@@ -106,8 +110,8 @@ impl Drop for Screen {
     fn drop(&mut self) {
         // A terminal that is gone needs nothing.
         let _ = self.printer.data(LEAVE);
-        if let Some((_, before)) = &self.keys {
-            let _ = tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, before);
+        if let Some((_, saved_settings)) = &self.keyboard {
+            let _ = tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, saved_settings);
         }
     }
 }

@@ -11,80 +11,89 @@ pub(super) fn words(stage: &v1::Stage, now_ms: u64) -> String {
     if awaits_approval(stage) {
         return plain(&stage.reason);
     }
-    if let Some(sweep) = stage.sweep.as_ref().filter(|_| !stage.tasks.is_empty()) {
-        return of_sweep(stage, sweep, now_ms);
+    if let Some(sweep) = &stage.sweep
+        && !stage.tasks.is_empty()
+    {
+        return summarize_sweep(stage, sweep, now_ms);
     }
+
     let tasks = &stage.tasks;
-    let mut words = plain(&stage.state);
+    let mut summary = plain(&stage.state);
     if tasks.len() > 1 {
-        let done = tasks.iter().filter(|task| task.ended_ms > 0).count();
-        words.push_str(&format!(" {done}/{}", tasks.len()));
+        let finished_count = tasks.iter().filter(|task| task.ended_ms > 0).count();
+        summary.push_str(&format!(" {finished_count}/{}", tasks.len()));
     }
-    let cached = tasks.iter().filter(|task| task.cached).count();
-    if cached > 0 && cached == tasks.len() {
-        words.push_str(" from the cache");
+
+    let cached_count = tasks.iter().filter(|task| task.cached).count();
+    if cached_count > 0 && cached_count == tasks.len() {
+        summary.push_str(" from the cache");
         let reason = tasks.first().map(|task| plain(&task.cache_reason)).unwrap_or_default();
         if !reason.is_empty() {
-            words.push_str(&format!(" ({reason})"));
+            summary.push_str(&format!(" ({reason})"));
         }
-        return words;
+        return summary;
     }
+
     let attempt =
         tasks.iter().filter(|task| task.ended_ms == 0).find_map(|task| task.attempts.last());
     if let Some(attempt) = attempt {
         let nodes: Vec<String> = attempt.workers.iter().map(|worker| plain(&worker.node)).collect();
         if !nodes.is_empty() {
-            words.push_str(&format!(" on {}", nodes.join(", ")));
+            summary.push_str(&format!(" on {}", nodes.join(", ")));
         }
-        let prepares =
+        let is_preparing =
             |worker: &&v1::Worker| worker.phase == "preparing" && !worker.detail.is_empty();
-        if let Some(worker) = attempt.workers.iter().find(prepares) {
+        if let Some(worker) = attempt.workers.iter().find(is_preparing) {
             // In plain mode every change prints a line, so omit details such as pip's output.
-            let told = if now_ms > 0 { None } else { worker.detail.split(": ").next() };
-            words.push_str(&format!(": {}", plain(told.unwrap_or(&worker.detail))));
+            let short_detail = if now_ms > 0 { None } else { worker.detail.split(": ").next() };
+            summary.push_str(&format!(": {}", plain(short_detail.unwrap_or(&worker.detail))));
         }
     }
-    let started = tasks.iter().map(|task| task.started_ms).filter(|at| *at > 0).min().unwrap_or(0);
+
+    let started =
+        tasks.iter().map(|task| task.started_ms).filter(|at_ms| *at_ms > 0).min().unwrap_or(0);
     let ended = tasks.iter().map(|task| task.ended_ms).max().unwrap_or(0);
-    let over = tasks.iter().all(|task| task.ended_ms > 0);
+    let has_ended = tasks.iter().all(|task| task.ended_ms > 0);
     // Gates and deployments run on the coordinator, so they have no start time.
-    if over && ended > 0 && started > 0 {
-        words.push_str(&format!(" in {}", duration(ended, started, ended)));
+    if has_ended && ended > 0 && started > 0 {
+        summary.push_str(&format!(" in {}", duration(ended, started, ended)));
     } else if now_ms > 0 && started > 0 {
-        words.push_str(&format!(" {}", duration(now_ms, started, 0)));
+        summary.push_str(&format!(" {}", duration(now_ms, started, 0)));
     }
+
     let reason = reason(stage);
     let reason = if stage.kind == "gate" { reason.lines().next().unwrap_or("") } else { reason };
     if !reason.is_empty() {
-        words.push_str(&format!(": {}", plain(reason)));
+        summary.push_str(&format!(": {}", plain(reason)));
     }
-    words
+    summary
 }
 
 /// Summarizes a sweep that has started. What its single trials do is left to `runyard sweep show`.
-fn of_sweep(stage: &v1::Stage, sweep: &v1::SweepProgress, now_ms: u64) -> String {
-    let mut words = plain(&stage.state);
+fn summarize_sweep(stage: &v1::Stage, sweep: &v1::SweepProgress, now_ms: u64) -> String {
+    let mut summary = plain(&stage.state);
     match stage_span(stage) {
         (0, _) => {}
         (_, 0) if now_ms == 0 => {}
-        (started, 0) => words.push_str(&format!(" {}", duration(now_ms, started, 0))),
-        (started, ended) => words.push_str(&format!(" in {}", duration(0, started, ended))),
+        (started, 0) => summary.push_str(&format!(" {}", duration(now_ms, started, 0))),
+        (started, ended) => summary.push_str(&format!(" in {}", duration(0, started, ended))),
     }
     if stage.state == "succeeded" && stage.tasks.iter().all(|task| task.cached) {
-        words.push_str(" from the cache");
+        summary.push_str(" from the cache");
     }
-    words.push_str(&format!(": {}", sweep_words(sweep)));
+
+    summary.push_str(&format!(": {}", sweep_words(sweep)));
     if !stage.reason.is_empty() {
-        words.push_str(&format!("; {}", plain(&stage.reason)));
+        summary.push_str(&format!("; {}", plain(&stage.reason)));
     }
-    words
+    summary
 }
 
 /// Returns when a stage's first task started and when the stage ended. Each is 0 until then.
 pub fn stage_span(stage: &v1::Stage) -> (u64, u64) {
-    let started = stage.tasks.iter().map(|task| task.started_ms).filter(|at| *at > 0).min();
-    let is_over = matches!(stage.state.as_str(), "succeeded" | "failed" | "error" | "cancelled");
-    let ended = stage.tasks.iter().map(|task| task.ended_ms).max().filter(|_| is_over);
+    let started = stage.tasks.iter().map(|task| task.started_ms).filter(|at_ms| *at_ms > 0).min();
+    let has_ended = matches!(stage.state.as_str(), "succeeded" | "failed" | "error" | "cancelled");
+    let ended = if has_ended { stage.tasks.iter().map(|task| task.ended_ms).max() } else { None };
     (started.unwrap_or(0), ended.unwrap_or(0))
 }
 
@@ -104,21 +113,25 @@ pub(super) fn further_checks(stage: &v1::Stage) -> impl Iterator<Item = String> 
 /// Returns the summary to print after the live display is cleared: failed stages, and successful
 /// sweeps, gates and deployments.
 pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
-    let stays = |stage: &&v1::Stage| match stage.state.as_str() {
+    let is_reported = |stage: &&v1::Stage| match stage.state.as_str() {
         "failed" | "error" => true,
         "succeeded" => stage.sweep.is_some() || matches!(stage.kind.as_str(), "gate" | "deploy"),
         _ => false,
     };
+
     let mut out = String::new();
-    for stage in run.stages.iter().filter(stays) {
+    for stage in run.stages.iter().filter(is_reported) {
         let checks: String = further_checks(stage).map(|line| fitted(&line, width)).collect();
         let mut stage = stage.clone();
         // Further lines, such as installer output, are left to `runyard why`.
-        let brief = |text: &mut String| text.truncate(text.find('\n').unwrap_or(text.len()));
-        brief(&mut stage.reason);
-        stage.tasks.iter_mut().for_each(|task| brief(&mut task.reason));
-        let (name, words) = (plain(&stage.name), words(&stage, 0));
-        let line = format!("{} {name}: {}", glyph(&stage.state), words.trim_end_matches(':'));
+        let keep_first_line =
+            |text: &mut String| text.truncate(text.find('\n').unwrap_or(text.len()));
+        keep_first_line(&mut stage.reason);
+        stage.tasks.iter_mut().for_each(|task| keep_first_line(&mut task.reason));
+
+        let name = plain(&stage.name);
+        let summary = words(&stage, 0);
+        let line = format!("{} {name}: {}", glyph(&stage.state), summary.trim_end_matches(':'));
         out.push_str(&fitted(&line, width));
         out.push_str(&checks);
     }
@@ -126,49 +139,58 @@ pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
 }
 
 /// Separates the reasons from the suggested command.
-const MORE: &str = " → ";
+const COMMAND_SEPARATOR: &str = " → ";
 /// Maximum number of wait reasons shown.
-const REASONS: usize = 3;
+const REASONS_MAX: usize = 3;
 
 /// Summarizes why a task is waiting: `GPUs busy on 2 nodes, draining on 1`.
-fn reasons(why: &v1::WhyResponse) -> String {
-    let mut said = Vec::new();
-    for reason in why.reasons.iter().filter(|reason| reason.nodes > 0).take(REASONS) {
+fn reasons(response: &v1::WhyResponse) -> String {
+    let mut phrases = Vec::new();
+    for reason in response.reasons.iter().filter(|reason| reason.nodes > 0).take(REASONS_MAX) {
         // The details are left to `runyard why`.
-        let short = reason.reason.split([',', '(']).next().unwrap_or_default();
-        let nodes = match said.is_empty() {
-            true => count(reason.nodes.into(), "node"),
-            false => reason.nodes.to_string(),
+        let short_reason = reason.reason.split([',', '(']).next().unwrap_or_default();
+        let nodes = if phrases.is_empty() {
+            count(reason.nodes.into(), "node")
+        } else {
+            reason.nodes.to_string()
         };
-        said.push(format!("{} on {nodes}", plain(short.trim_end())));
+        phrases.push(format!("{} on {nodes}", plain(short_reason.trim_end())));
     }
-    if said.is_empty() {
-        return plain(why.sentence.lines().next().unwrap_or_default());
+
+    if phrases.is_empty() {
+        return plain(response.sentence.lines().next().unwrap_or_default());
     }
-    if why.reasons.len() > REASONS {
-        said.push("…".to_owned());
+    if response.reasons.len() > REASONS_MAX {
+        phrases.push("…".to_owned());
     }
-    said.join(", ")
+    phrases.join(", ")
 }
 
 /// Returns the waiting stage's name, and a line with the reasons and the `runyard why` command.
-pub fn waits(why: &v1::WhyResponse) -> (String, String) {
-    let (run, task) = why.task.split_once('/').unwrap_or((&why.task, ""));
+pub fn waits(response: &v1::WhyResponse) -> (String, String) {
+    let (run, task) = response.task.split_once('/').unwrap_or((&response.task, ""));
     let stage = task.split('[').next().unwrap_or_default();
-    (plain(stage), format!("queued: {}{MORE}runyard why {}", reasons(why), plain(run)))
+    (
+        plain(stage),
+        format!("queued: {}{COMMAND_SEPARATOR}runyard why {}", reasons(response), plain(run)),
+    )
 }
 
 /// Truncates a line from [`waits`] to `columns`. The reasons are shortened, and the command that
 /// lists them all is kept.
-pub(super) fn cut(words: &str, columns: usize) -> String {
-    let over = words.chars().count().saturating_sub(columns);
-    let Some((reasons, command)) = words.rsplit_once(MORE).filter(|_| over > 0) else {
-        return words.to_owned();
+pub(super) fn cut(line: &str, columns: usize) -> String {
+    let excess = line.chars().count().saturating_sub(columns);
+    if excess == 0 {
+        return line.to_owned();
+    }
+    let Some((reasons, command)) = line.rsplit_once(COMMAND_SEPARATOR) else {
+        return line.to_owned();
     };
+
     // Reserve one column for the ellipsis.
-    let kept = reasons.chars().count().saturating_sub(over + 1);
-    let kept: String = reasons.chars().take(kept).collect();
-    format!("{}…{MORE}{command}", kept.trim_end_matches([' ', ',']))
+    let reasons_width = reasons.chars().count().saturating_sub(excess + 1);
+    let shortened: String = reasons.chars().take(reasons_width).collect();
+    format!("{}…{COMMAND_SEPARATOR}{command}", shortened.trim_end_matches([' ', ',']))
 }
 
 #[cfg(test)]

@@ -8,24 +8,26 @@ use crate::{count, number};
 
 /// Summarizes a sweep's progress: `12/60 trials (3 stopped early), best 0.31`.
 pub fn sweep_words(sweep: &v1::SweepProgress) -> String {
-    let mut words = format!("{}/{} trials", sweep.finished, sweep.planned);
-    let others: Vec<String> = [(sweep.stopped, "stopped early"), (sweep.failed, "failed")]
-        .iter()
-        .filter(|(trials, _)| *trials > 0)
-        .map(|(trials, status)| format!("{trials} {status}"))
-        .collect();
-    if !others.is_empty() {
-        words.push_str(&format!(" ({})", others.join(", ")));
+    let mut summary = format!("{}/{} trials", sweep.finished, sweep.planned);
+    let incomplete_counts: Vec<String> =
+        [(sweep.stopped, "stopped early"), (sweep.failed, "failed")]
+            .iter()
+            .filter(|(trials, _)| *trials > 0)
+            .map(|(trials, status)| format!("{trials} {status}"))
+            .collect();
+    if !incomplete_counts.is_empty() {
+        summary.push_str(&format!(" ({})", incomplete_counts.join(", ")));
     }
+
     if let Some(best) = sweep.best_value {
-        words.push_str(&format!(", best {}", number(best)));
+        summary.push_str(&format!(", best {}", number(best)));
     }
     match &sweep.confirmed {
-        Some(confirmed) => words.push_str(&format!(", confirmed {}", number(confirmed.value))),
-        None if sweep.confirming => words.push_str(", confirming it"),
+        Some(confirmed) => summary.push_str(&format!(", confirmed {}", number(confirmed.value))),
+        None if sweep.confirming => summary.push_str(", confirming it"),
         None => {}
     }
-    words
+    summary
 }
 
 /// Returns the labelled facts about a sweep's best trial: its score, its values and the confirmed
@@ -34,11 +36,12 @@ pub fn best_trial_facts(sweep: &v1::SweepProgress) -> Vec<(&'static str, String)
     let Some(value) = sweep.best_value else { return Vec::new() };
     let mut facts = vec![
         ("best", format!("{} {}, by {}", sweep.metric, number(value), sweep.best_task)),
-        ("params", assignments(&sweep.best_params)),
+        ("params", format_params(&sweep.best_params)),
     ];
+
     let (finished, planned) = (sweep.confirmations_finished, sweep.confirmations_planned);
     match &sweep.confirmed {
-        Some(confirmed) => facts.push(("confirmed", confirmed_words(confirmed, planned))),
+        Some(confirmed) => facts.push(("confirmed", describe_confirmed_score(confirmed, planned))),
         None if sweep.confirming => {
             facts.push(("confirmed", format!("not yet: {finished}/{planned} runs have finished")));
         }
@@ -50,21 +53,22 @@ pub fn best_trial_facts(sweep: &v1::SweepProgress) -> Vec<(&'static str, String)
     facts
 }
 
-fn confirmed_words(score: &v1::ConfirmedScore, planned: u32) -> String {
-    let mut words = number(score.value);
+fn describe_confirmed_score(score: &v1::ConfirmedScore, planned: u32) -> String {
+    let mut summary = number(score.value);
     if let Some((low, high)) = score.low.zip(score.high) {
-        words.push_str(&format!(" (95% interval {} to {})", number(low), number(high)));
+        summary.push_str(&format!(" (95% interval {} to {})", number(low), number(high)));
     }
-    words.push_str(&format!(" with {}", count(score.runs.into(), "fresh seed")));
+    summary.push_str(&format!(" with {}", count(score.runs.into(), "fresh seed")));
     match planned.saturating_sub(score.runs) {
-        0 => words,
-        missing => format!("{words}; {missing} more gave no score"),
+        0 => summary,
+        missing => format!("{summary}; {missing} more gave no score"),
     }
 }
 
-fn assignments(params: &BTreeMap<String, String>) -> String {
-    let all: Vec<String> = params.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    all.join(" ")
+fn format_params(params: &BTreeMap<String, String>) -> String {
+    let assignments: Vec<String> =
+        params.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    assignments.join(" ")
 }
 
 /// Returns a value that changes only a few times in a sweep's life: when the stage's state does,

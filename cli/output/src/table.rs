@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use comfy_table::{ColumnConstraint, ContentArrangement, Width, presets};
 
-use crate::look::RenderOptions;
+use crate::render_options::RenderOptions;
 use crate::wrap::wrap_text;
 use crate::{Tone, age, bytes, csv, duration, glyph, minute, time, tone};
 use crate::{join_lines, plain};
@@ -20,7 +20,7 @@ pub struct Column {
     csv_title: Option<String>,
     wide: bool,
     /// Whether the column is never truncated, because a partial value would be useless.
-    whole: bool,
+    is_never_truncated: bool,
 }
 
 impl Column {
@@ -28,23 +28,36 @@ impl Column {
     pub const fn new(title: &'static str) -> Self {
         Self::wide_if(title, false)
     }
+
     /// Creates a column that is never truncated, for values such as IDs and times.
     pub const fn whole(title: &'static str) -> Self {
-        Self { title: Cow::Borrowed(title), csv_title: None, wide: false, whole: true }
+        Self { title: Cow::Borrowed(title), csv_title: None, wide: false, is_never_truncated: true }
     }
-    /// Creates a column that is wide-only if `says_nothing` is true, for example when all rows have
+
+    /// Creates a column that is wide-only if `is_uninformative` is true, for example when all rows have
     /// the same value.
-    pub const fn wide_if(title: &'static str, says_nothing: bool) -> Self {
-        Self { title: Cow::Borrowed(title), csv_title: None, wide: says_nothing, whole: false }
+    pub const fn wide_if(title: &'static str, is_uninformative: bool) -> Self {
+        Self {
+            title: Cow::Borrowed(title),
+            csv_title: None,
+            wide: is_uninformative,
+            is_never_truncated: false,
+        }
     }
+
     /// Creates a column that appears only in wide tables.
     pub const fn wide(title: &'static str) -> Self {
         Self::wide_if(title, true)
     }
+
     /// Creates a column whose title is untrusted text, such as a parameter's name.
     pub fn named(title: &str, csv_title: &str) -> Self {
-        let (title, csv_title) = (plain(title).into(), Some(plain(csv_title)));
-        Self { title, csv_title, wide: false, whole: false }
+        Self {
+            title: plain(title).into(),
+            csv_title: Some(plain(csv_title)),
+            wide: false,
+            is_never_truncated: false,
+        }
     }
 }
 
@@ -66,6 +79,7 @@ impl Cell {
     pub fn new(text: impl ToString) -> Self {
         Self { text: plain(&text.to_string()), ..Self::default() }
     }
+
     /// Creates a cell from lines of text. The row shows them joined; if the terminal is too narrow
     /// for that, each starts its own line below the row.
     pub fn lines(text: &str) -> Self {
@@ -82,60 +96,74 @@ impl Cell {
             ..Self::default()
         }
     }
+
     /// Creates a cell with the label of a run's state. CSV keeps the state's own name.
     pub fn run_state(run: &runyard_proto::v1::Run) -> Self {
         Self { raw: Some(run.state.clone()), ..Self::state(crate::glyph::run_state_label(run)) }
     }
+
     /// Sets the cell's colour.
     pub fn with_tone(self, tone: Tone) -> Self {
         Self { tone: Some(tone), ..self }
     }
+
     /// Sets a short form. If the terminal is too narrow, the row shows `brief` and the full text
     /// appears on lines below it.
     pub fn with_short_form(self, brief: Self) -> Self {
         Self { brief: Some(brief.text), ..self }
     }
+
     /// Creates a state cell with details in parentheses.
-    pub fn state_with_details(state: &str, more: &str) -> Self {
+    pub fn state_with_details(state: &str, details: &str) -> Self {
         let mut cell = Self::state(state);
-        if !more.is_empty() {
-            cell.text = format!("{} ({})", cell.text, plain(more));
+        if !details.is_empty() {
+            cell.text = format!("{} ({})", cell.text, plain(details));
         }
         cell
     }
+
     /// Creates a cell with the age of a timestamp.
-    pub fn age(look: &RenderOptions, at_ms: u64) -> Self {
-        Self { text: age(look.now_ms, at_ms), raw: Some(at_ms.to_string()), ..Self::default() }
+    pub fn age(options: &RenderOptions, at_ms: u64) -> Self {
+        Self { text: age(options.now_ms, at_ms), raw: Some(at_ms.to_string()), ..Self::default() }
     }
+
     /// Creates a timestamp cell, precise to the minute, or to the millisecond in wide tables.
-    pub fn time(look: &RenderOptions, at_ms: u64) -> Self {
-        let text = if look.wide { time(at_ms) } else { minute(at_ms) };
+    pub fn time(options: &RenderOptions, at_ms: u64) -> Self {
+        let text = if options.wide { time(at_ms) } else { minute(at_ms) };
         Self { text, raw: Some(at_ms.to_string()), ..Self::default() }
     }
+
     /// Creates a cell with a duration, or the time elapsed so far if `end_ms` is 0. It has no value
     /// if `start_ms` is 0.
-    pub fn duration(look: &RenderOptions, start_ms: u64, end_ms: u64) -> Self {
-        let end = if end_ms == 0 { look.now_ms } else { end_ms };
+    pub fn duration(options: &RenderOptions, start_ms: u64, end_ms: u64) -> Self {
+        let end = if end_ms == 0 { options.now_ms } else { end_ms };
         let raw = match start_ms {
             0 => String::new(),
             start => end.saturating_sub(start).to_string(),
         };
-        Self { text: duration(look.now_ms, start_ms, end_ms), raw: Some(raw), ..Self::default() }
+        Self { text: duration(options.now_ms, start_ms, end_ms), raw: Some(raw), ..Self::default() }
     }
+
     /// Creates a cell with a size in bytes.
     pub fn bytes(count: u64) -> Self {
         Self { text: bytes(count), raw: Some(count.to_string()), ..Self::default() }
     }
+
     /// Creates a cell with a different value for CSV.
     pub fn with_raw(text: impl ToString, raw: impl ToString) -> Self {
         Self { raw: Some(raw.to_string()), ..Self::new(text) }
     }
+
     fn csv(&self) -> &str {
         self.raw.as_deref().unwrap_or(&self.text)
     }
+
     /// Returns the text shown in the row.
-    fn shown(&self, is_brief: bool) -> &str {
-        self.brief.as_deref().filter(|_| is_brief).unwrap_or(&self.text)
+    fn row_text(&self, is_brief: bool) -> &str {
+        match &self.brief {
+            Some(brief) if is_brief => brief,
+            _ => &self.text,
+        }
     }
 }
 
@@ -145,20 +173,22 @@ pub struct Table {
     columns: Vec<Column>,
     rows: Vec<Vec<Cell>>,
     /// The message printed to stderr instead of an empty table.
-    empty: String,
+    empty_message: String,
 }
 
 impl Table {
-    /// Creates a table. `empty` is the message to print if it has no rows.
-    pub fn new(columns: impl Into<Vec<Column>>, empty: impl Into<String>) -> Self {
-        Self { columns: columns.into(), rows: Vec::new(), empty: empty.into() }
+    /// Creates a table. `empty_message` is the message to print if it has no rows.
+    pub fn new(columns: impl Into<Vec<Column>>, empty_message: impl Into<String>) -> Self {
+        Self { columns: columns.into(), rows: Vec::new(), empty_message: empty_message.into() }
     }
+
     /// Adds a row, which must have one cell per column.
     pub fn row(&mut self, cells: impl Into<Vec<Cell>>) {
         let cells = cells.into();
         debug_assert_eq!(cells.len(), self.columns.len(), "a row must have one cell per column");
         self.rows.push(cells);
     }
+
     /// Returns whether the table has no rows.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
@@ -166,28 +196,28 @@ impl Table {
 
     /// Returns the message to print if the table has no rows.
     pub(crate) fn empty_note(&self) -> Option<&str> {
-        self.rows.is_empty().then_some(&self.empty)
+        self.rows.is_empty().then_some(&self.empty_message)
     }
 
     fn visible<'a, T>(
         &'a self,
-        look: &'a RenderOptions,
+        options: &'a RenderOptions,
         cells: &'a [T],
     ) -> impl Iterator<Item = &'a T> {
         self.columns
             .iter()
             .zip(cells)
-            .filter(|(column, _)| look.wide || !column.wide)
+            .filter(|(column, _)| options.wide || !column.wide)
             .map(|(_, cell)| cell)
     }
 
     /// Returns each visible column's longest cell width, in full and in brief form.
-    fn longest(&self, look: &RenderOptions) -> Vec<(u16, u16)> {
-        let mut longest = vec![(0, 0); self.visible(look, &self.columns).count()];
+    fn longest_cells(&self, options: &RenderOptions) -> Vec<(u16, u16)> {
+        let mut longest = vec![(0, 0); self.visible(options, &self.columns).count()];
         for cells in &self.rows {
-            for ((whole, brief), cell) in longest.iter_mut().zip(self.visible(look, cells)) {
-                *whole = length(cell.shown(false)).max(*whole);
-                *brief = length(cell.shown(true)).max(*brief);
+            for ((full, brief), cell) in longest.iter_mut().zip(self.visible(options, cells)) {
+                *full = text_width(cell.row_text(false)).max(*full);
+                *brief = text_width(cell.row_text(true)).max(*brief);
             }
         }
         longest
@@ -195,107 +225,120 @@ impl Table {
 
     /// Chooses which columns use their brief form so that the table fits the terminal. Shortens as
     /// few as possible, largest saving first.
-    fn brief(&self, look: &RenderOptions, longest: &[(u16, u16)]) -> Vec<bool> {
+    fn choose_brief_columns(&self, options: &RenderOptions, longest: &[(u16, u16)]) -> Vec<bool> {
         let mut is_brief = vec![false; longest.len()];
-        let Some(room) = look.width else { return is_brief };
-        let headings = self.visible(look, &self.columns).map(|column| length(&column.title));
+        let Some(available_width) = options.width else { return is_brief };
+
+        let headings = self.visible(options, &self.columns).map(|column| text_width(&column.title));
         let widths: Vec<(u16, u16)> = headings
             .zip(longest)
-            .map(|(heading, (whole, brief))| (heading.max(*whole), heading.max(*brief)))
+            .map(|(heading, (full, brief))| (heading.max(*full), heading.max(*brief)))
             .collect();
-        let won = |at: &usize| widths[*at].0.saturating_sub(widths[*at].1);
-        let mut taken: usize =
-            widths.iter().map(|(whole, _)| usize::from(*whole) + usize::from(GAP)).sum();
+        let saving = |index: &usize| widths[*index].0.saturating_sub(widths[*index].1);
+        let mut table_width: usize =
+            widths.iter().map(|(full, _)| usize::from(*full) + usize::from(GAP)).sum();
+
         let mut order: Vec<usize> = (0..widths.len()).collect();
-        order.sort_by_key(|at| std::cmp::Reverse(won(at)));
-        for at in order {
-            if taken <= usize::from(room) {
+        order.sort_by_key(|index| std::cmp::Reverse(saving(index)));
+        for index in order {
+            if table_width <= usize::from(available_width) {
                 break;
             }
-            is_brief[at] = true;
-            taken -= usize::from(won(&at));
+            is_brief[index] = true;
+            table_width -= usize::from(saving(&index));
         }
         is_brief
     }
 
     /// Returns each column's minimum width, if it has one. A column keeps its full width if it is
-    /// marked `whole` or no cell is longer than its heading.
-    fn least(
+    /// never truncated or no cell is longer than its heading.
+    fn min_widths(
         &self,
-        look: &RenderOptions,
+        options: &RenderOptions,
         longest: &[(u16, u16)],
         is_brief: &[bool],
     ) -> Vec<Option<u16>> {
-        let columns = self.visible(look, &self.columns).zip(longest).zip(is_brief);
+        let columns = self.visible(options, &self.columns).zip(longest).zip(is_brief);
         columns
-            .map(|((column, (whole, brief)), is_brief)| {
-                let longest = if *is_brief { *brief } else { *whole };
-                let heading = length(&column.title);
-                (column.whole || longest <= heading).then_some(heading.max(longest))
+            .map(|((column, (full, brief)), is_brief)| {
+                let longest = if *is_brief { *brief } else { *full };
+                let heading = text_width(&column.title);
+                (column.is_never_truncated || longest <= heading).then_some(heading.max(longest))
             })
             .collect()
     }
 
     /// Renders the table for a terminal or a pipe.
-    pub fn render(&self, look: &RenderOptions) -> String {
+    pub fn render(&self, options: &RenderOptions) -> String {
         if self.rows.is_empty() {
             return String::new();
         }
+
         let mut table = comfy_table::Table::new();
         table.load_style(presets::NOTHING).set_truncation_indicator("…").force_no_tty();
-        if look.color {
+        if options.color {
             table.enforce_styling();
         }
-        match look.width {
+        match options.width {
             Some(width) => {
                 table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width)
             }
             None => table.set_content_arrangement(ContentArrangement::Disabled),
         };
-        let headings = self.visible(look, &self.columns).map(|c| comfy_table::Cell::new(&c.title));
+        let headings = self
+            .visible(options, &self.columns)
+            .map(|column| comfy_table::Cell::new(&column.title));
         table.set_header(headings.collect::<Vec<_>>());
-        let longest = self.longest(look);
-        let is_brief = self.brief(look, &longest);
+
+        let longest = self.longest_cells(options);
+        let is_brief = self.choose_brief_columns(options, &longest);
         for cells in &self.rows {
             let mut row = comfy_table::Row::new();
             row.max_height(1);
-            for (cell, is_brief) in self.visible(look, cells).zip(&is_brief) {
-                let styled = comfy_table::Cell::new(cell.shown(*is_brief));
+            for (cell, is_brief) in self.visible(options, cells).zip(&is_brief) {
+                let styled = comfy_table::Cell::new(cell.row_text(*is_brief));
                 row.add_cell(match cell.tone {
-                    Some(tone) if look.color => styled.fg(tone.color()),
+                    Some(tone) if options.color => styled.fg(tone.color()),
                     _ => styled,
                 });
             }
             table.add_row(row);
         }
-        for (column, least) in table.column_iter_mut().zip(self.least(look, &longest, &is_brief)) {
+
+        let min_widths = self.min_widths(options, &longest, &is_brief);
+        for (column, min_width) in table.column_iter_mut().zip(min_widths) {
             column.set_padding((0, GAP));
-            if let Some(width) = least.filter(|_| look.width.is_some()) {
+            if options.width.is_some()
+                && let Some(width) = min_width
+            {
                 column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(
                     width.saturating_add(GAP),
                 )));
             }
         }
+
         let text = table.to_string();
         // Each row is one line, but the headings may wrap.
-        let headings = text.lines().count().saturating_sub(self.rows.len());
-        let below = self.rows.iter().map(|cells| self.below(look, cells, &is_brief));
-        let below = std::iter::repeat_n(String::new(), headings).chain(below);
-        let lines = text.lines().zip(below);
-        lines.map(|(line, below)| format!("{}\n{below}", line.trim_end())).collect()
+        let heading_lines = text.lines().count().saturating_sub(self.rows.len());
+        let overflows =
+            self.rows.iter().map(|cells| self.overflow_lines(options, cells, &is_brief));
+        let overflows = std::iter::repeat_n(String::new(), heading_lines).chain(overflows);
+        let lines = text.lines().zip(overflows);
+        lines.map(|(line, overflow)| format!("{}\n{overflow}", line.trim_end())).collect()
     }
 
     /// Returns the overflow lines for the cells that a row shows in brief form.
-    fn below(&self, look: &RenderOptions, cells: &[Cell], is_brief: &[bool]) -> String {
-        let room = usize::from(look.width.unwrap_or(u16::MAX).saturating_sub(GAP));
-        let cut = self.visible(look, cells).zip(is_brief).filter(|(cell, is_brief)| {
-            **is_brief && cell.brief.as_ref().is_some_and(|brief| *brief != cell.text)
-        });
-        let lines = cut.flat_map(|(cell, _)| match cell.lines.as_slice() {
+    fn overflow_lines(&self, options: &RenderOptions, cells: &[Cell], is_brief: &[bool]) -> String {
+        let available_width = usize::from(options.width.unwrap_or(u16::MAX).saturating_sub(GAP));
+        let shortened_cells =
+            self.visible(options, cells).zip(is_brief).filter(|(cell, is_brief)| {
+                **is_brief && cell.brief.as_ref().is_some_and(|brief| *brief != cell.text)
+            });
+        let lines = shortened_cells.flat_map(|(cell, _)| match cell.lines.as_slice() {
             [] => std::slice::from_ref(&cell.text),
             lines => lines,
         });
-        let lines = lines.flat_map(|line| wrap_text(line, room));
+        let lines = lines.flat_map(|line| wrap_text(line, available_width));
         lines.map(|line| format!("  {line}\n")).collect()
     }
 
@@ -309,6 +352,7 @@ impl Table {
                 None => column.title.to_ascii_lowercase().replace([' ', '-'], "_"),
             })
             .collect();
+
         let mut out = csv::line(titles.iter().map(String::as_str));
         for row in &self.rows {
             out.push_str(&csv::line(row.iter().map(Cell::csv)));
@@ -317,16 +361,15 @@ impl Table {
     }
 
     /// Renders the table as Markdown.
-    pub fn markdown(&self, look: &RenderOptions) -> String {
-        let titles = self.visible(look, &self.columns).map(|c| c.title.to_string());
-        let rows = self
-            .rows
-            .iter()
-            .map(|row| self.visible(look, row).map(|cell| cell.text.clone()).collect::<Vec<_>>());
+    pub fn markdown(&self, options: &RenderOptions) -> String {
+        let titles = self.visible(options, &self.columns).map(|column| column.title.to_string());
+        let rows = self.rows.iter().map(|row| {
+            self.visible(options, row).map(|cell| cell.text.clone()).collect::<Vec<_>>()
+        });
         crate::markdown::table(&titles.collect::<Vec<_>>(), rows)
     }
 }
 
-fn length(text: &str) -> u16 {
+fn text_width(text: &str) -> u16 {
     u16::try_from(text.chars().count()).unwrap_or(u16::MAX)
 }

@@ -21,43 +21,45 @@ impl Template {
     /// literal braces, and `\n` and `\t` are as in C.
     pub fn parse(text: &str) -> std::result::Result<Self, String> {
         let mut parts = Vec::new();
-        let mut plain = String::new();
+        let mut literal = String::new();
         let mut chars = text.chars().peekable();
+
         while let Some(c) = chars.next() {
             match c {
                 '{' | '}' if chars.peek() == Some(&c) => {
                     chars.next();
-                    plain.push(c);
+                    literal.push(c);
                 }
                 '{' => {
-                    let mut closed = false;
-                    let inside = |c: &char| {
-                        closed = *c == '}';
-                        !closed
+                    let mut is_closed = false;
+                    let is_inside_braces = |c: &char| {
+                        is_closed = *c == '}';
+                        !is_closed
                     };
-                    let field: String = chars.by_ref().take_while(inside).collect();
-                    if field.trim().is_empty() || !closed {
+                    let field: String = chars.by_ref().take_while(is_inside_braces).collect();
+                    if field.trim().is_empty() || !is_closed {
                         return Err("a `{` needs a field and its `}`, as in `{name}`; use `{{` for a literal brace".into());
                     }
-                    parts.push(TemplatePart::Text(std::mem::take(&mut plain)));
+                    parts.push(TemplatePart::Text(std::mem::take(&mut literal)));
                     parts.push(TemplatePart::Field(field.trim().to_owned()));
                 }
                 '}' => return Err("unmatched `}`; use `}}` for a literal brace".into()),
                 '\\' => match chars.next() {
-                    Some('n') => plain.push('\n'),
-                    Some('t') => plain.push('\t'),
-                    Some('\\') => plain.push('\\'),
-                    other => {
+                    Some('n') => literal.push('\n'),
+                    Some('t') => literal.push('\t'),
+                    Some('\\') => literal.push('\\'),
+                    unknown => {
                         return Err(format!(
                             "unknown escape `\\{}`; expected `\\n`, `\\t` or `\\\\`",
-                            other.map(String::from).unwrap_or_default()
+                            unknown.map(String::from).unwrap_or_default()
                         ));
                     }
                 },
-                c => plain.push(c),
+                c => literal.push(c),
             }
         }
-        parts.push(TemplatePart::Text(plain));
+
+        parts.push(TemplatePart::Text(literal));
         Ok(Self(parts))
     }
 
@@ -75,9 +77,10 @@ impl Template {
         for part in &self.0 {
             match part {
                 TemplatePart::Text(text) => out.push_str(text),
-                TemplatePart::Field(path) => out.push_str(&field(value, path)?),
+                TemplatePart::Field(path) => out.push_str(&render_field(value, path)?),
             }
         }
+
         if !out.ends_with('\n') {
             out.push('\n');
         }
@@ -85,28 +88,29 @@ impl Template {
     }
 }
 
-fn field(value: &Value, path: &str) -> Result<String> {
-    let mut found = value;
+fn render_field(value: &Value, path: &str) -> Result<String> {
+    let mut current = value;
     for key in path.split('.') {
-        let next = match found {
+        let next = match current {
             Value::Object(map) => map.get(key),
-            Value::Array(items) => key.parse::<usize>().ok().and_then(|n| items.get(n)),
+            Value::Array(items) => key.parse::<usize>().ok().and_then(|index| items.get(index)),
             _ => None,
         };
-        found = next.ok_or_else(|| missing(found, key, path))?;
+        current = next.ok_or_else(|| unknown_field_error(current, key, path))?;
     }
-    Ok(match found {
+
+    Ok(match current {
         Value::Null => String::new(),
         Value::String(text) => plain(text),
-        Value::Array(_) | Value::Object(_) => found.to_string(),
+        Value::Array(_) | Value::Object(_) => current.to_string(),
         scalar => scalar.to_string(),
     })
 }
 
-fn missing(at: &Value, key: &str, path: &str) -> CliError {
+fn unknown_field_error(parent: &Value, key: &str, path: &str) -> CliError {
     let error =
         CliError::usage(format!("unknown field `{key}` in template placeholder `{{{path}}}`"));
-    match at {
+    match parent {
         Value::Object(map) => {
             let keys: Vec<&str> = map.keys().map(String::as_str).collect();
             error.help(format!("available fields: {}", keys.join(", ")))

@@ -10,6 +10,7 @@ pub fn age(now_ms: u64, then_ms: u64) -> String {
     if then_ms == 0 {
         return String::new();
     }
+
     let seconds = now_ms.saturating_sub(then_ms) / 1000;
     match seconds {
         0..=119 => format!("{seconds}s"),
@@ -29,8 +30,8 @@ pub fn duration(now_ms: u64, start_ms: u64, end_ms: u64) -> String {
 }
 
 /// Formats a count with its noun: `1 file`, `2 files`.
-pub fn count(number: u64, what: &str) -> String {
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
+pub fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Formats a size: `1.5 GB`.
@@ -61,12 +62,13 @@ pub fn energy(joules: f64) -> String {
 /// Formats amounts, given in millionths per currency, as `8.06 EUR`. Returns `None` if there are
 /// none.
 pub fn format_money(micros: &BTreeMap<String, u64>) -> Option<String> {
-    let one = |(currency, micros): (&String, &u64)| match micros.saturating_add(5_000) / 10_000 {
-        0 => format!("<0.01 {currency}"),
-        cents => format!("{}.{:02} {currency}", cents / 100, cents % 100),
-    };
-    let all: Vec<String> = micros.iter().map(one).collect();
-    (!all.is_empty()).then(|| all.join(" + "))
+    let format_amount =
+        |(currency, micros): (&String, &u64)| match micros.saturating_add(5_000) / 10_000 {
+            0 => format!("<0.01 {currency}"),
+            cents => format!("{}.{:02} {currency}", cents / 100, cents % 100),
+        };
+    let amounts: Vec<String> = micros.iter().map(format_amount).collect();
+    (!amounts.is_empty()).then(|| amounts.join(" + "))
 }
 
 /// Formats a ratio as a percentage: `93%`.
@@ -83,12 +85,14 @@ pub fn number(value: f64) -> String {
     if !(-4.0..9.0).contains(&magnitude) {
         return format!("{value:.3e}");
     }
+
     // The magnitude is above -5, so nine decimals are enough.
     let decimals = (3.0 - magnitude).clamp(0.0, 9.0) as usize;
     let text = format!("{value:.decimals$}");
-    match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text,
+    if text.contains('.') {
+        text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    } else {
+        text
     }
 }
 
@@ -99,7 +103,9 @@ pub fn time(at_ms: u64) -> String {
     }
     match std::time::UNIX_EPOCH.checked_add(std::time::Duration::from_millis(at_ms)) {
         // humantime cannot format years after 9999.
-        Some(at) if at_ms < 253_402_300_800_000 => humantime::format_rfc3339_millis(at).to_string(),
+        Some(timestamp) if at_ms < 253_402_300_800_000 => {
+            humantime::format_rfc3339_millis(timestamp).to_string()
+        }
         _ => format!("{at_ms}ms"),
     }
 }

@@ -7,7 +7,7 @@ use prost_reflect::prost::Message;
 use runyard_errors::Result;
 use serde_json::Value;
 
-use crate::look::RenderOptions;
+use crate::render_options::RenderOptions;
 use crate::table::Table;
 use crate::template::Template;
 
@@ -36,7 +36,7 @@ const FORMATS: [(&str, Option<&str>, OutputFormat); 8] = [
     ("jsonl", Some("One JSON value per line"), OutputFormat::Jsonl),
     ("markdown", None, OutputFormat::Markdown),
 ];
-const TEMPLATE: &str = "template=";
+const TEMPLATE_PREFIX: &str = "template=";
 
 /// The clap value parser for `-o`.
 #[derive(Debug, Clone)]
@@ -52,16 +52,17 @@ impl TypedValueParser for FormatParser {
         value: &OsStr,
     ) -> std::result::Result<OutputFormat, clap::Error> {
         let text = value.to_str().unwrap_or_default();
-        if let Some(template) = text.strip_prefix(TEMPLATE) {
-            return Template::parse(template).map(OutputFormat::Template).map_err(|why| {
-                let text = format!("-o {TEMPLATE}…: {why}\n");
+        if let Some(template) = text.strip_prefix(TEMPLATE_PREFIX) {
+            return Template::parse(template).map(OutputFormat::Template).map_err(|reason| {
+                let text = format!("-o {TEMPLATE_PREFIX}…: {reason}\n");
                 clap::Error::raw(clap::error::ErrorKind::ValueValidation, text).with_cmd(command)
             });
         }
-        let known: PossibleValuesParser = self.possible_values().into_iter().flatten().into();
-        let name = known.parse_ref(command, argument, value)?;
-        let found = FORMATS.into_iter().find(|(known, ..)| *known == name);
-        found.map(|(.., format)| format).ok_or_else(|| {
+
+        let name_parser: PossibleValuesParser = self.possible_values().into_iter().flatten().into();
+        let name = name_parser.parse_ref(command, argument, value)?;
+        let entry = FORMATS.into_iter().find(|(format_name, ..)| *format_name == name);
+        entry.map(|(.., format)| format).ok_or_else(|| {
             clap::Error::raw(
                 clap::error::ErrorKind::InvalidValue,
                 "specify the fields to print: -o template='{name} {state}'\n",
@@ -71,7 +72,7 @@ impl TypedValueParser for FormatParser {
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
-        let named = FORMATS.iter().map(|(name, help, _)| {
+        let named_formats = FORMATS.iter().map(|(name, help, _)| {
             let value = PossibleValue::new(*name);
             match help {
                 Some(help) => value.help(*help),
@@ -80,7 +81,7 @@ impl TypedValueParser for FormatParser {
         });
         let template = PossibleValue::new("template=TEXT")
             .help("Selected JSON fields, one line per item: template='{name} {state}'");
-        Some(Box::new(named.chain([template])))
+        Some(Box::new(named_formats.chain([template])))
     }
 }
 
@@ -92,15 +93,15 @@ pub trait Printable {
     /// Returns the documented, stable JSON form.
     fn json(&self) -> Result<Value>;
     /// Returns the human-readable table.
-    fn table(&self, look: &RenderOptions) -> Table;
+    fn table(&self, options: &RenderOptions) -> Table;
     /// Returns the names for `-o name`, which other commands accept as arguments.
     fn names(&self) -> Vec<String>;
     /// Returns human-readable text to print instead of the table, if any.
-    fn text(&self, _look: &RenderOptions) -> Option<String> {
+    fn text(&self, _options: &RenderOptions) -> Option<String> {
         None
     }
     /// Returns Markdown to print instead of the table, if any.
-    fn markdown(&self, _look: &RenderOptions) -> Option<String> {
+    fn markdown(&self, _options: &RenderOptions) -> Option<String> {
         None
     }
 }

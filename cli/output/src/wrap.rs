@@ -22,9 +22,10 @@ pub fn wrap_text(text: &str, width: usize) -> Vec<String> {
 pub fn fitted(line: &str, width: Option<u16>) -> String {
     let text = line.trim_start();
     let indent = " ".repeat(line.len() - text.len());
-    let taken = indent.len() + 2;
-    let room = width.map_or(usize::MAX, |width| usize::from(width).saturating_sub(taken));
-    format!("{indent}{}\n", wrap_text(text, room).join(&format!("\n{indent}  ")))
+    let hanging_indent = indent.len() + 2;
+    let text_width =
+        width.map_or(usize::MAX, |width| usize::from(width).saturating_sub(hanging_indent));
+    format!("{indent}{}\n", wrap_text(text, text_width).join(&format!("\n{indent}  ")))
 }
 
 #[cfg(test)]

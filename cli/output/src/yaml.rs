@@ -5,18 +5,18 @@ use serde_json::Value;
 /// Formats a value as a YAML document that ends in a newline.
 pub(super) fn document(value: &Value) -> String {
     let mut out = String::new();
-    block(value, 0, &mut out);
+    write_block(value, 0, &mut out);
     out
 }
 
-fn block(value: &Value, indent: usize, out: &mut String) {
+fn write_block(value: &Value, indent: usize, out: &mut String) {
     match value {
         Value::Object(map) if !map.is_empty() => {
             for (key, value) in map {
                 out.push_str(&" ".repeat(indent));
                 out.push_str(&scalar_text(key));
                 out.push(':');
-                nested(value, indent, out);
+                write_map_value(value, indent, out);
             }
         }
         Value::Array(items) if !items.is_empty() => {
@@ -27,7 +27,7 @@ fn block(value: &Value, indent: usize, out: &mut String) {
             }
         }
         other => {
-            out.push_str(&flow(other));
+            out.push_str(&flow_text(other));
             out.push('\n');
         }
     }
@@ -41,13 +41,13 @@ fn is_block(value: &Value) -> bool {
     }
 }
 
-fn nested(value: &Value, indent: usize, out: &mut String) {
+fn write_map_value(value: &Value, indent: usize, out: &mut String) {
     if is_block(value) {
         out.push('\n');
-        block(value, indent + 2, out);
+        write_block(value, indent + 2, out);
     } else {
         out.push(' ');
-        block(value, 0, out);
+        write_block(value, 0, out);
     }
 }
 
@@ -55,16 +55,16 @@ fn nested(value: &Value, indent: usize, out: &mut String) {
 fn write_yaml_list_item(value: &Value, indent: usize, out: &mut String) {
     if is_block(value) {
         let mut text = String::new();
-        block(value, indent + 2, &mut text);
+        write_block(value, indent + 2, &mut text);
         out.push(' ');
         out.push_str(text.trim_start_matches(' '));
     } else {
         out.push(' ');
-        block(value, 0, out);
+        write_block(value, 0, out);
     }
 }
 
-fn flow(value: &Value) -> String {
+fn flow_text(value: &Value) -> String {
     match value {
         Value::String(text) => scalar_text(text),
         Value::Object(_) => "{}".into(),
@@ -76,16 +76,19 @@ fn flow(value: &Value) -> String {
 /// Formats a string: plain if no YAML 1.1 or 1.2 parser could misread it, otherwise as a JSON
 /// string.
 fn scalar_text(text: &str) -> String {
-    let first =
+    let has_plain_start =
         text.bytes().next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_' || b == b'/');
-    let tame = text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./@+".contains(&b));
-    let word = matches!(
+    let has_only_plain_chars =
+        text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./@+".contains(&b));
+    let is_keyword = matches!(
         text.to_ascii_lowercase().as_str(),
         "y" | "n" | "yes" | "no" | "true" | "false" | "on" | "off" | "null"
     );
-    match first && tame && !word {
-        true => text.to_owned(),
-        false => Value::from(text).to_string(),
+
+    if has_plain_start && has_only_plain_chars && !is_keyword {
+        text.to_owned()
+    } else {
+        Value::from(text).to_string()
     }
 }
 
