@@ -34,14 +34,14 @@ pub struct CliConfig {
 impl CliConfig {
     /// Loads the user's config and overlays the nearest directory's config on it.
     pub fn load(paths: &CliPaths) -> Result<Self> {
-        let user = Self::read(&paths.config.join("config.toml"))?;
+        let user_config = Self::read(&paths.config.join("config.toml"))?;
         match &paths.local {
-            Some(local) => {
-                let folder = Self::read(&local.join("config.toml"))?;
-                let credentials_of_folder = folder.credentials.is_some();
-                Ok(Self { credentials_of_folder, ..folder }.over(user))
+            Some(local_dir) => {
+                let folder_config = Self::read(&local_dir.join("config.toml"))?;
+                let credentials_of_folder = folder_config.credentials.is_some();
+                Ok(Self { credentials_of_folder, ..folder_config }.overlay_on(user_config))
             }
-            None => Ok(user),
+            None => Ok(user_config),
         }
     }
 
@@ -58,6 +58,7 @@ impl CliConfig {
                 );
             }
         };
+
         let mut config: Self = toml::from_str(&text).context(CliErrorKind::Usage, || {
             format!("`{}` is not a valid config file", path.display())
         })?;
@@ -67,21 +68,23 @@ impl CliConfig {
         Ok(config)
     }
 
-    /// Overlays `self` on `below`. `context` and `credentials` together select the cluster, so
-    /// setting either in `self` hides both in `below`.
-    fn over(self, below: Self) -> Self {
-        let own_cluster = self.context.is_some() || self.credentials.is_some();
-        let (context, credentials, credentials_of_folder) = match own_cluster {
-            true => (self.context, self.credentials, self.credentials_of_folder),
-            false => (below.context, below.credentials, below.credentials_of_folder),
+    /// Overlays `self` on `base`. `context` and `credentials` together select the cluster, so
+    /// setting either in `self` hides both in `base`.
+    fn overlay_on(self, base: Self) -> Self {
+        let selects_cluster = self.context.is_some() || self.credentials.is_some();
+        let (context, credentials, credentials_of_folder) = if selects_cluster {
+            (self.context, self.credentials, self.credentials_of_folder)
+        } else {
+            (base.context, base.credentials, base.credentials_of_folder)
         };
+
         Self {
             context,
             credentials,
             credentials_of_folder,
-            project: self.project.or(below.project),
-            color: self.color.or(below.color),
-            progress: self.progress.or(below.progress),
+            project: self.project.or(base.project),
+            color: self.color.or(base.color),
+            progress: self.progress.or(base.progress),
         }
     }
 }

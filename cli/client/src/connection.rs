@@ -53,24 +53,27 @@ impl ConnectionConfig {
         paths: &CliPaths,
         var: impl Fn(&str) -> Option<String>,
     ) -> Result<Self> {
-        let stored = stored(global, config, paths, &var)?;
-        let folders = stored.as_ref().is_some_and(|stored| stored.of_folder);
+        let stored = load_stored_credentials(global, config, paths, &var)?;
         let address = global.address.clone().or_else(|| var("RUNYARD_ADDRESS"));
         let ca = match global.ca.clone().or_else(|| var("RUNYARD_CA").map(Into::into)) {
             Some(path) => Some(read_ca(&path)?),
             None => None,
         };
-        let folders = folders && address.is_none();
+        let is_chosen_by_folder =
+            address.is_none() && stored.as_ref().is_some_and(|stored| stored.is_from_folder_config);
+
         let mut connection = match (address, stored) {
             (None, None) => return Err(no_cluster_error(paths)),
-            (None, Some(stored)) => Self::of(stored, ca),
+            (None, Some(stored)) => Self::from_stored(stored, ca),
             (Some(address), stored) => {
                 let addresses = split_addresses(&address)?;
                 match (stored, ca) {
                     (Some(stored), ca)
-                        if addresses.iter().all(|a| stored.credentials.addresses.contains(a)) =>
+                        if addresses
+                            .iter()
+                            .all(|address| stored.credentials.addresses.contains(address)) =>
                     {
-                        Self { addresses, context: None, ..Self::of(stored, ca) }
+                        Self { addresses, context: None, ..Self::from_stored(stored, ca) }
                     }
                     (_, Some(ca)) => {
                         let origin = "--address or RUNYARD_ADDRESS".to_owned();
@@ -92,7 +95,8 @@ impl ConnectionConfig {
                 }
             }
         };
-        if folders {
+
+        if is_chosen_by_folder {
             connection.reject_foreign_token(global, &var)?;
         } else if let Some(path) = &global.token_file {
             connection.token = Some(read_token(&files::read_secret(path)?)?);
@@ -109,17 +113,18 @@ impl ConnectionConfig {
         global: &GlobalArgs,
         var: &impl Fn(&str) -> Option<String>,
     ) -> Result<()> {
-        let given = match (&global.token_file, var("RUNYARD_TOKEN")) {
+        let token_source = match (&global.token_file, var("RUNYARD_TOKEN")) {
             (Some(_), _) => "--token-file",
             // If the credentials file has a token, `RUNYARD_TOKEN` is ignored, so `runyard dev`
             // works in a shell that exports another cluster's token.
             (None, Some(_)) if self.token.is_none() => "RUNYARD_TOKEN",
             _ => return Ok(()),
         };
+
         Err(CliError::new(
             CliErrorKind::Auth,
             format!(
-                "refusing to send the token from {given} to {}, an address set by {} in this directory",
+                "refusing to send the token from {token_source} to {}, an address set by {} in this directory",
                 self.addresses.join(", "),
                 self.origin
             ),
@@ -128,13 +133,16 @@ impl ConnectionConfig {
              choose where your token is sent; use --context NAME, or --address and --ca"))
     }
 
-    fn of(stored: StoredCredentials, ca: Option<Vec<CertificateDer<'static>>>) -> Self {
-        let StoredCredentials { credentials, origin, context, of_folder, is_stopped } = stored;
+    fn from_stored(stored: StoredCredentials, ca: Option<Vec<CertificateDer<'static>>>) -> Self {
+        let StoredCredentials { credentials, origin, context, is_from_folder_config, is_stopped } =
+            stored;
         // `runyard dev` is the only command that names a cluster in a directory's config file. It
         // also creates the `dev` context.
-        let is_dev = of_folder || context.as_ref().is_some_and(|name| name.as_str() == "dev");
+        let is_dev =
+            is_from_folder_config || context.as_ref().is_some_and(|name| name.as_str() == "dev");
+
         let CredentialsFile { addresses, ca: stored_ca, token } = credentials;
-        let context = context.filter(|_| ca.is_none());
+        let context = if ca.is_none() { context } else { None };
         let ca = ca.unwrap_or(stored_ca);
         Self { addresses, ca, token, origin, context, is_dev, is_stopped }
     }
@@ -158,7 +166,7 @@ struct StoredCredentials {
     /// The context's name; `None` for a credentials file.
     context: Option<Name>,
     /// Whether a directory's config file named the credentials file.
-    of_folder: bool,
+    is_from_folder_config: bool,
     /// Whether these belong to a `runyard dev` cluster that appears to be stopped.
     is_stopped: bool,
 }
@@ -168,35 +176,36 @@ fn no_cluster_error(paths: &CliPaths) -> CliError {
     let mut help =
         "start one with `runyard dev`, or log in with `runyard login HOST:PORT --pin SHA256`"
             .to_owned();
-    let known = ContextStore::at(&paths.config).list().unwrap_or_default();
-    let known: Vec<String> = known.iter().map(ToString::to_string).collect();
-    if let Some(first) = known.first() {
+    let context_names = ContextStore::at(&paths.config).list().unwrap_or_default();
+    let context_names: Vec<String> = context_names.iter().map(ToString::to_string).collect();
+    if let Some(first) = context_names.first() {
         help.push_str(&format!(
             "; saved contexts: {}; use `--context {first}` for one command, or `runyard context use \
              {first}` to set the default",
-            known.join(", ")
+            context_names.join(", ")
         ));
     }
+
     CliError::usage("no cluster is configured").help(help)
 }
 
 /// Loads the selected context or credentials file, if any.
-fn stored(
+fn load_stored_credentials(
     global: &GlobalArgs,
     config: &CliConfig,
     paths: &CliPaths,
     var: &impl Fn(&str) -> Option<String>,
 ) -> Result<Option<StoredCredentials>> {
     let contexts = ContextStore::at(&paths.config);
-    let named = global.context.clone().or_else(|| var("RUNYARD_CONTEXT"));
-    let name = match (named, &config.credentials) {
+    let requested_context = global.context.clone().or_else(|| var("RUNYARD_CONTEXT"));
+    let name = match (requested_context, &config.credentials) {
         (Some(name), _) => name,
         (None, Some(file)) => {
             return Ok(Some(StoredCredentials {
                 credentials: CredentialsFile::load(file)?,
                 origin: format!("`{}`", file.display()),
                 context: None,
-                of_folder: config.credentials_of_folder,
+                is_from_folder_config: config.credentials_of_folder,
                 is_stopped: config.credentials_of_folder && runyard_devcluster::is_stopped(file),
             }));
         }
@@ -208,6 +217,7 @@ fn stored(
     };
     let name = Name::new(&name)
         .map_err(|error| CliError::usage(format!("invalid context name: {error}")))?;
+
     // A context does not record the cluster's directory, so there is nothing to check. An
     // unreachable dev cluster is far more likely to have been stopped than to have just crashed.
     let is_stopped = name.as_str() == "dev";
@@ -215,7 +225,7 @@ fn stored(
         credentials: contexts.load(&name)?,
         origin: format!("context `{name}`"),
         context: Some(name),
-        of_folder: false,
+        is_from_folder_config: false,
         is_stopped,
     }))
 }
@@ -225,14 +235,14 @@ pub fn split_addresses(text: &str) -> Result<Vec<String>> {
     text.split(',')
         .map(|address| {
             let address = address.trim().trim_start_matches("https://").trim_end_matches('/');
-            let sound = address.rsplit_once(':').is_some_and(|(host, port)| {
+            let is_valid = address.rsplit_once(':').is_some_and(|(host, port)| {
                 !host.is_empty() && !host.contains(['/', '@', ' ']) && port.parse::<u16>().is_ok()
             });
-            match sound {
-                true => Ok(address.to_owned()),
-                false => Err(CliError::usage(format!("invalid address `{address}`"))
-                    .help("use HOST:PORT, e.g. trainer.example.org:7443")),
+            if !is_valid {
+                return Err(CliError::usage(format!("invalid address `{address}`"))
+                    .help("use HOST:PORT, e.g. trainer.example.org:7443"));
             }
+            Ok(address.to_owned())
         })
         .collect()
 }

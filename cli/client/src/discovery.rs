@@ -23,7 +23,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum number of known addresses to retain that no coordinator advertises any more.
-const UNNAMED_MAX: usize = 4;
+const UNADVERTISED_MAX: usize = 4;
 
 /// Handle to the background discovery task. Lets a command wait for the first result to be saved
 /// before it exits.
@@ -33,34 +33,35 @@ pub(super) struct EndpointDiscovery(Mutex<Option<oneshot::Receiver<()>>>);
 impl EndpointDiscovery {
     /// Starts refreshing the endpoints for as long as the command runs, so that `client` can fail
     /// over to another coordinator. Changes are saved to `context`, if given.
-    pub(super) fn begin(
+    pub(super) fn start(
         &self,
         client: &Client,
         mut ca: Vec<CertificateDer<'static>>,
         context: Option<(ContextStore, Name)>,
     ) {
-        let (asked, first) = oneshot::channel();
+        let (first_refresh_sender, first_refresh) = oneshot::channel();
         if context.is_some() {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(first);
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(first_refresh);
         }
+
         let client = client.clone();
         drop(task::spawn("learning", async move {
-            let mut asked = Some(asked);
+            let mut first_refresh_sender = Some(first_refresh_sender);
             loop {
                 let is_refreshed = refresh(&client, &mut ca, context.as_ref()).await;
-                // Dropping the sender wakes `end`.
-                drop(asked.take());
+                // Dropping the sender wakes `finish`.
+                drop(first_refresh_sender.take());
                 sleep(if is_refreshed { REFRESH_INTERVAL } else { RETRY_INTERVAL }).await;
             }
         }));
     }
 
     /// Waits up to `FINISH_TIMEOUT` for the first result to be saved to the context.
-    pub(super) async fn end(&self) {
-        let first = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(first) = first {
+    pub(super) async fn finish(&self) {
+        let first_refresh = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(first_refresh) = first_refresh {
             // After a timeout or failure, the next command repeats the discovery.
-            let _ = tokio::time::timeout(FINISH_TIMEOUT, first).await;
+            let _ = tokio::time::timeout(FINISH_TIMEOUT, first_refresh).await;
         }
     }
 }
@@ -76,18 +77,19 @@ async fn refresh(
     context: Option<&(ContextStore, Name)>,
 ) -> bool {
     let Ok(status) = once(client.fleet().status(v1::StatusRequest {})).await else { return false };
-    let named = coordinators(&client.addresses(), &status.peers);
+    let endpoints = coordinators(&client.addresses(), &status.peers);
     *ca = authorities(ca, &status.authorities_der);
-    client.update_endpoints(&named, ca.clone());
+    client.update_endpoints(&endpoints, ca.clone());
+
     let Some((contexts, name)) = context else { return true };
-    let noted = contexts.change(name, |known| {
-        let addresses = coordinators(&known.addresses, &status.peers);
-        let ca = authorities(&known.ca, &status.authorities_der);
-        let is_new = (&addresses, &ca) != (&known.addresses, &known.ca);
-        (known.addresses, known.ca) = (addresses, ca);
-        is_new
+    let save_result = contexts.change(name, |saved| {
+        let addresses = coordinators(&saved.addresses, &status.peers);
+        let ca = authorities(&saved.ca, &status.authorities_der);
+        let has_changed = (&addresses, &ca) != (&saved.addresses, &saved.ca);
+        (saved.addresses, saved.ca) = (addresses, ca);
+        has_changed
     });
-    if let Err(error) = noted {
+    if let Err(error) = save_result {
         tracing::info!(%error, "failed to save coordinator addresses");
     }
     true
@@ -95,52 +97,57 @@ async fn refresh(
 
 /// Returns the CAs to trust from now on, given those `reported` by an authenticated coordinator.
 ///
-/// If none of them is in `known`, the client trusts a higher CA in the chain, and `known` is
+/// If none of them is in `trusted`, the client trusts a higher CA in the chain, and `trusted` is
 /// returned unchanged.
 pub fn authorities(
-    known: &[CertificateDer<'static>],
+    trusted: &[CertificateDer<'static>],
     reported: &[Bytes],
 ) -> Vec<CertificateDer<'static>> {
     let reported: Vec<CertificateDer<'static>> =
-        reported.iter().map(|one| one.to_vec().into()).collect();
-    let pins = |all: &[CertificateDer<'_>]| {
-        all.iter().map(CaPin::of).collect::<Result<Vec<_>, _>>().unwrap_or_default()
+        reported.iter().map(|der| der.to_vec().into()).collect();
+    let pins = |certificates: &[CertificateDer<'_>]| {
+        certificates.iter().map(CaPin::of).collect::<Result<Vec<_>, _>>().unwrap_or_default()
     };
-    let of_known = pins(known);
-    match pins(&reported).iter().any(|pin| of_known.contains(pin)) {
-        true => reported,
-        false => known.to_vec(),
-    }
+
+    let trusted_pins = pins(trusted);
+    let has_trusted_ca = pins(&reported).iter().any(|pin| trusted_pins.contains(pin));
+    if has_trusted_ca { reported } else { trusted.to_vec() }
 }
 
 /// Returns the addresses to try from now on, in order.
 ///
-/// Addresses that the coordinators advertise come first, with those already `known` ahead of new
+/// Addresses that the coordinators advertise come first, with those in `current` ahead of new
 /// ones. Known addresses that no coordinator advertises come last: each may be an alias for any
 /// coordinator, or belong to a removed one.
-pub fn coordinators(known: &[String], peers: &[v1::PeerView]) -> Vec<String> {
+pub fn coordinators(current: &[String], peers: &[v1::PeerView]) -> Vec<String> {
     // A cluster that only ever had one coordinator has nothing to add. The client's address already
     // works, possibly through a tunnel.
     if peers.len() < 2 {
-        return known.to_vec();
+        return current.to_vec();
     }
-    let is_here = |address: &String| {
-        ["127.", "localhost:", "[::1]:"].iter().any(|here| address.starts_with(here))
+
+    let is_loopback = |address: &String| {
+        ["127.", "localhost:", "[::1]:"].iter().any(|prefix| address.starts_with(prefix))
     };
     // Loopback addresses advertised by a coordinator on another host are useless to this client.
-    let are_here = known.iter().all(is_here);
-    let there = peers.iter().filter(|peer| !matches!(peer.role.as_str(), "removed" | "halted"));
-    let mut named: Vec<&String> = Vec::new();
-    for address in there.flat_map(|peer| &peer.addresses) {
-        let leads_there = are_here || !is_here(address) || known.contains(address);
-        if leads_there && !named.contains(&address) {
-            named.push(address);
+    let is_cluster_local = current.iter().all(is_loopback);
+
+    let members = peers.iter().filter(|peer| !matches!(peer.role.as_str(), "removed" | "halted"));
+    let mut advertised: Vec<&String> = Vec::new();
+    for address in members.flat_map(|peer| &peer.addresses) {
+        let is_reachable = is_cluster_local || !is_loopback(address) || current.contains(address);
+        if is_reachable && !advertised.contains(&address) {
+            advertised.push(address);
         }
     }
+
     // The sort is stable, so new addresses keep their reported order.
-    named.sort_by_key(|address| known.iter().position(|one| one == *address).unwrap_or(usize::MAX));
-    let others = known.iter().filter(|address| !named.contains(address)).take(UNNAMED_MAX);
-    named.iter().copied().chain(others).cloned().collect()
+    advertised.sort_by_key(|address| {
+        current.iter().position(|candidate| candidate == *address).unwrap_or(usize::MAX)
+    });
+    let unadvertised =
+        current.iter().filter(|address| !advertised.contains(address)).take(UNADVERTISED_MAX);
+    advertised.iter().copied().chain(unadvertised).cloned().collect()
 }
 
 #[cfg(test)]

@@ -33,13 +33,16 @@ impl CommandContext {
         let paths = CliPaths::from_environment();
         let config = CliConfig::load(&paths)?;
         let var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+
         let color = match global.color {
             Some(color) => color,
-            None => choice("RUNYARD_COLOR", var("RUNYARD_COLOR"), "color", config.color.clone())?,
+            None => {
+                parse_choice("RUNYARD_COLOR", var("RUNYARD_COLOR"), "color", config.color.clone())?
+            }
         };
         let progress = match global.progress {
             Some(progress) => progress,
-            None => choice(
+            None => parse_choice(
                 "RUNYARD_PROGRESS",
                 var("RUNYARD_PROGRESS"),
                 "progress",
@@ -48,8 +51,9 @@ impl CommandContext {
         };
         let stale = match global.stale {
             Some(stale) => stale,
-            None => choice("RUNYARD_STALE", var("RUNYARD_STALE"), "stale", None)?,
+            None => parse_choice("RUNYARD_STALE", var("RUNYARD_STALE"), "stale", None)?,
         };
+
         let project = global
             .project
             .clone()
@@ -58,6 +62,7 @@ impl CommandContext {
             .unwrap_or_else(|| "default".into());
         runyard_types::ProjectName::new(&project)
             .map_err(|error| CliError::usage(error.to_string()))?;
+
         let printer = Printer::new(runyard_output::PrinterOptions {
             format: if global.json { Some(OutputFormat::Json) } else { global.output.clone() },
             quiet: global.quiet,
@@ -80,16 +85,19 @@ impl CommandContext {
     /// proceed without confirmation.
     pub fn confirm(&self, question: &str) -> Result<()> {
         use std::io::{IsTerminal as _, Write as _};
-        let asks = std::io::stdin().is_terminal() && self.printer.stderr_tty;
-        if self.global.yes || !asks {
+
+        let is_interactive = std::io::stdin().is_terminal() && self.printer.stderr_tty;
+        if self.global.yes || !is_interactive {
             return Ok(());
         }
         self.check_prompt_allowed(question)?;
+
         let mut terminal = std::io::stderr().lock();
         // Write errors are ignored: without a prompt, no confirmation arrives.
         let _ = write!(terminal, "{} [y/N] ", runyard_output::plain(question));
         let _ = terminal.flush();
         drop(terminal);
+
         let mut answer = String::new();
         std::io::stdin().read_line(&mut answer).map_err(|error| {
             CliError::failed("failed to read the confirmation from stdin").because(error)
@@ -102,12 +110,12 @@ impl CommandContext {
     }
 
     /// Checks that prompting is allowed. Fails under `--no-input`.
-    pub fn check_prompt_allowed(&self, what: &str) -> Result<()> {
-        match self.global.no_input {
-            true => Err(CliError::usage(format!("cannot prompt with --no-input: {what}"))
-                .help("pass the value with a flag, an environment variable or stdin; use --yes to confirm")),
-            false => Ok(()),
+    pub fn check_prompt_allowed(&self, prompt: &str) -> Result<()> {
+        if self.global.no_input {
+            return Err(CliError::usage(format!("cannot prompt with --no-input: {prompt}"))
+                .help("pass the value with a flag, an environment variable or stdin; use --yes to confirm"));
         }
+        Ok(())
     }
 
     /// Returns the global flags and the settings from the config files, unmerged.
@@ -127,10 +135,11 @@ impl CommandContext {
         let connection = self.connection()?;
         let client = Client::connect_with_retry(&connection, &self.project, &self.printer).await?;
         let context = connection.context.map(|name| (ContextStore::at(&self.paths.config), name));
-        self.discovery.begin(&client, connection.ca, context);
+        self.discovery.start(&client, connection.ca, context);
         if self.stale != StaleChoice::Now {
             return Ok(client);
         }
+
         let client = client.stale();
         let status = once(client.fleet().status(v1::StatusRequest {})).await?;
         if status.age_ms > 0 {
@@ -141,7 +150,7 @@ impl CommandContext {
 
     /// Called after a successful command. Waits briefly for discovered endpoints to be saved.
     pub async fn end(&self) {
-        self.discovery.end().await;
+        self.discovery.finish().await;
     }
 
     /// Connects for a read-only command. Unless `--stale=never` is given, the client falls back to
@@ -157,23 +166,24 @@ impl CommandContext {
 
 /// Parses an enum setting from the environment or else from a config file. Returns the default if
 /// neither sets it.
-fn choice<T: clap::ValueEnum + Default>(
+fn parse_choice<T: clap::ValueEnum + Default>(
     variable: &str,
     from_environment: Option<String>,
     key: &str,
     from_file: Option<String>,
 ) -> Result<T> {
-    let (place, text) = match (from_environment, from_file) {
+    let (setting_name, text) = match (from_environment, from_file) {
         (Some(text), _) => (variable, text),
         (None, Some(text)) => (key, text),
         (None, None) => return Ok(T::default()),
     };
+
     T::from_str(&text, true).map_err(|_| {
         let values: Vec<String> = T::value_variants()
             .iter()
             .filter_map(|value| Some(value.to_possible_value()?.get_name().to_owned()))
             .collect();
-        CliError::usage(format!("invalid value `{text}` for {place}"))
+        CliError::usage(format!("invalid value `{text}` for {setting_name}"))
             .help(format!("possible values: {}", values.join(", ")))
     })
 }

@@ -1,6 +1,6 @@
 //! Helpers for reading and writing the CLI's small text files.
 
-use std::io::Read;
+use std::io::{Read, Write as _};
 use std::path::Path;
 
 use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
@@ -10,27 +10,32 @@ const TEXT_BYTES_MAX: u64 = 8 << 20;
 
 /// Reads a text file, or stdin for `-`.
 pub fn read_text(path: &Path) -> Result<String> {
-    let shown = path.display().to_string();
+    let display_path = path.display().to_string();
     let reader: Box<dyn Read> = if path == Path::new("-") {
         Box::new(std::io::stdin())
     } else {
         Box::new(fs_err::File::open(path).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => {
-                CliError::not_found(format!("file `{shown}` not found"))
+                CliError::not_found(format!("file `{display_path}` not found"))
             }
-            _ => CliError::failed(format!("failed to open `{shown}`")).because(error),
+            _ => CliError::failed(format!("failed to open `{display_path}`")).because(error),
         })?)
     };
+
     let mut bytes = Vec::new();
     reader
         .take(TEXT_BYTES_MAX + 1)
         .read_to_end(&mut bytes)
-        .context(CliErrorKind::Failed, || format!("failed to read `{shown}`"))?;
+        .context(CliErrorKind::Failed, || format!("failed to read `{display_path}`"))?;
     if bytes.len() as u64 > TEXT_BYTES_MAX {
-        return Err(CliError::usage(format!("`{shown}` is larger than {TEXT_BYTES_MAX} bytes")));
+        return Err(CliError::usage(format!(
+            "`{display_path}` is larger than {TEXT_BYTES_MAX} bytes"
+        )));
     }
-    String::from_utf8(bytes)
-        .map_err(|error| CliError::usage(format!("`{shown}` is not valid UTF-8")).because(error))
+
+    String::from_utf8(bytes).map_err(|error| {
+        CliError::usage(format!("`{display_path}` is not valid UTF-8")).because(error)
+    })
 }
 
 /// Reads a file that holds a secret. Like ssh, rejects a file that other users can read.
@@ -46,26 +51,17 @@ pub fn read_secret(path: &Path) -> Result<String> {
 
 /// Writes a file atomically. The file has `mode` from its creation.
 pub fn write_file_atomically(path: &Path, text: &str, mode: u32) -> Result<()> {
-    use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
-    let failed = || format!("failed to write `{}`", path.display());
-    let name = path.file_name().ok_or_else(|| CliError::usage(failed()))?;
+    let failure_message = || format!("failed to write `{}`", path.display());
+    let name = path.file_name().ok_or_else(|| CliError::usage(failure_message()))?;
     let mut temporary = std::ffi::OsString::from(".");
     temporary.push(name);
     temporary.push(format!(".{}.tmp", std::process::id()));
     let temporary = path.with_file_name(temporary);
-    let write = || -> std::io::Result<()> {
-        let mut options = std::fs::OpenOptions::new();
-        let mut file = options.write(true).create_new(true).mode(mode).open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs_err::rename(&temporary, path)
-    };
-    write().map_err(|error| {
-        // Remove the partial file. If that fails too, the original error is the more useful one.
-        let _ = fs_err::remove_file(&temporary);
-        CliError::failed(failed()).because(error)
+
+    runyard_support::write_atomically(path, &temporary, mode, |file| {
+        file.write_all(text.as_bytes())
     })
+    .context(CliErrorKind::Failed, failure_message)
 }
 
 #[cfg(test)]

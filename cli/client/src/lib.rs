@@ -20,8 +20,6 @@ pub use discovery::{authorities, coordinators};
 pub use env::CommandContext;
 pub use options::{GlobalArgs, StaleChoice};
 pub use paths::CliPaths;
-#[cfg(any(test, feature = "fake"))]
-pub use rpc::fake;
 pub use rpc::{
     AuthChannel, Client, ExecControlSender, ExecStream, LogStream, RunTarget, RunUpdate,
     RunUpdateStream, UploadedTree, data_transfer_error, gate_exit, is_finished, is_retryable,

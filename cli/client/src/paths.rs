@@ -16,20 +16,20 @@ pub struct CliPaths {
 impl CliPaths {
     /// Derives the paths from `HOME`, the XDG variables and the working directory.
     pub fn from_environment() -> Self {
-        let absolute = |name: &str| {
+        let absolute_path_var = |name: &str| {
             std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute())
         };
-        let home = absolute("HOME").unwrap_or_else(|| PathBuf::from("/"));
-        let config = absolute("XDG_CONFIG_HOME").unwrap_or_else(|| home.join(".config"));
-        let cache = absolute("XDG_CACHE_HOME").unwrap_or_else(|| home.join(".cache"));
-        let local = std::env::current_dir().ok().and_then(|dir| nearest(&dir));
+        let home = absolute_path_var("HOME").unwrap_or_else(|| PathBuf::from("/"));
+        let config = absolute_path_var("XDG_CONFIG_HOME").unwrap_or_else(|| home.join(".config"));
+        let cache = absolute_path_var("XDG_CACHE_HOME").unwrap_or_else(|| home.join(".cache"));
+        let local = std::env::current_dir().ok().and_then(|dir| find_local_config_dir(&dir));
         Self { config: config.join("runyard"), cache: cache.join("runyard"), local }
     }
 }
 
 /// Finds the nearest `.runyard` that contains a `config.toml`. The search stops at a repository
 /// root.
-fn nearest(dir: &Path) -> Option<PathBuf> {
+fn find_local_config_dir(dir: &Path) -> Option<PathBuf> {
     for folder in dir.ancestors() {
         let local = folder.join(".runyard");
         if local.join("config.toml").is_file() {
@@ -53,11 +53,11 @@ mod tests {
         fs_err::create_dir_all(&repo).expect("mkdir");
         fs_err::create_dir_all(dir.path().join(".runyard")).expect("mkdir");
         fs_err::write(dir.path().join(".runyard/config.toml"), "").expect("write");
-        assert_eq!(nearest(&repo), Some(dir.path().join(".runyard")));
+        assert_eq!(find_local_config_dir(&repo), Some(dir.path().join(".runyard")));
         fs_err::create_dir_all(dir.path().join("repo/.git")).expect("mkdir");
-        assert_eq!(nearest(&repo), None);
+        assert_eq!(find_local_config_dir(&repo), None);
         fs_err::create_dir_all(dir.path().join("repo/.runyard")).expect("mkdir");
         fs_err::write(dir.path().join("repo/.runyard/config.toml"), "").expect("write");
-        assert_eq!(nearest(&repo), Some(dir.path().join("repo/.runyard")));
+        assert_eq!(find_local_config_dir(&repo), Some(dir.path().join("repo/.runyard")));
     }
 }

@@ -54,7 +54,8 @@ pub struct Client {
 impl Client {
     /// Connects to the first address that responds.
     pub async fn connect(connection: &ConnectionConfig, project: &str) -> Result<Self> {
-        Ok(Self::with(dial::dial(connection).await?, connection, project))
+        let (channel, target) = dial::dial(connection).await?;
+        Ok(Self::with_failover(channel, target, connection, project))
     }
 
     /// Like `connect`, but retries while the cluster may be starting or electing a leader.
@@ -63,11 +64,13 @@ impl Client {
         project: &str,
         printer: &Printer,
     ) -> Result<Self> {
-        Ok(Self::with(dial::dial_with_retry(connection, printer).await?, connection, project))
+        let (channel, target) = dial::dial_with_retry(connection, printer).await?;
+        Ok(Self::with_failover(channel, target, connection, project))
     }
 
-    fn with(
-        (channel, target): dial::DialedChannel,
+    fn with_failover(
+        channel: Channel,
+        target: runyard_transport::ClusterTarget,
         connection: &ConnectionConfig,
         project: &str,
     ) -> Self {
@@ -176,7 +179,5 @@ pub fn new_key() -> String {
     ulid::Ulid::generate().to_string()
 }
 
-#[cfg(any(test, feature = "fake"))]
-pub mod fake;
 #[cfg(test)]
 mod tests;

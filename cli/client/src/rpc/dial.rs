@@ -7,7 +7,7 @@ use runyard_transport::{ClusterTarget, DialError, TrustAnchor};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use super::retry::{RETRY_POLICY, RetryBackoff};
+use super::retry::{RETRY_POLICY, retry_pause};
 use crate::connection::ConnectionConfig;
 
 /// A channel, and the endpoints to redial when its connection is lost.
@@ -15,7 +15,7 @@ pub(super) type DialedChannel = (Channel, ClusterTarget);
 
 /// Connects to the first address that responds.
 pub(super) async fn dial(connection: &ConnectionConfig) -> Result<DialedChannel, CliError> {
-    try_dial(connection).await.map_err(|error| explain(connection, error))
+    try_dial(connection).await.map_err(|error| explain_dial_error(connection, error))
 }
 
 /// Like `dial`, but retries transient errors within the RPC retry budget, because a coordinator may
@@ -24,22 +24,24 @@ pub(super) async fn dial_with_retry(
     connection: &ConnectionConfig,
     printer: &Printer,
 ) -> Result<DialedChannel, CliError> {
-    let give_up = Instant::now() + RETRY_POLICY.budget;
-    let (mut backoff, mut has_warned) = (RetryBackoff::default(), false);
+    let give_up_at = Instant::now() + RETRY_POLICY.budget;
+    let mut retries = 0;
+
     loop {
         match try_dial(connection).await {
             Ok(dialled) => return Ok(dialled),
-            Err(error) if !is_transient(connection, &error) || Instant::now() >= give_up => {
-                return Err(explain(connection, error));
+            Err(error) if !is_transient(connection, &error) || Instant::now() >= give_up_at => {
+                return Err(explain_dial_error(connection, error));
             }
-            Err(error) if !has_warned => {
+            Err(error) if retries == 0 => {
                 let seconds = RETRY_POLICY.budget.as_secs();
                 printer.note(&format!("{error}; retrying for up to {seconds} s"));
-                has_warned = true;
             }
             Err(error) => tracing::info!(%error, "no coordinator responded; retrying"),
         }
-        backoff.sleep(None).await;
+
+        retry_pause(retries, None).await;
+        retries += 1;
     }
 }
 
@@ -54,30 +56,31 @@ async fn try_dial(connection: &ConnectionConfig) -> Result<DialedChannel, DialEr
 fn is_transient(connection: &ConnectionConfig, error: &DialError) -> bool {
     match error {
         DialError::Timeout { .. } | DialError::Tls { .. } | DialError::Http(_) => true,
-        DialError::Connect { .. } => !(connection.is_stopped && is_here(connection)),
+        DialError::Connect { .. } => !(connection.is_stopped && is_local_cluster(connection)),
         DialError::All { errors } => errors.iter().all(|error| is_transient(connection, error)),
         _ => false,
     }
 }
 
-fn is_here(connection: &ConnectionConfig) -> bool {
-    let here = |address: &String| address.starts_with("127.") || address.starts_with("localhost:");
-    connection.addresses.iter().all(here)
+fn is_local_cluster(connection: &ConnectionConfig) -> bool {
+    let is_loopback =
+        |address: &String| address.starts_with("127.") || address.starts_with("localhost:");
+    connection.addresses.iter().all(is_loopback)
 }
 
-fn explain(connection: &ConnectionConfig, error: DialError) -> CliError {
+fn explain_dial_error(connection: &ConnectionConfig, error: DialError) -> CliError {
     let error = CliError::from(error);
-    let told = format!("{} (from {})", error.message(), connection.origin);
-    let error = error.with_message(told);
-    match error.kind == CliErrorKind::Unreachable && is_here(connection) {
-        true if connection.is_dev => error.help(
-            "restart it by running `runyard dev` in the same directory as before; `runyard doctor` checks \
-             the connection",
-        ),
-        true => error.help(
-            "is the coordinator running? Check the service with `systemctl status runyard-server`, or start \
-             one manually with `runyard server --dir DIR`",
-        ),
-        false => error,
+    let message = format!("{} (from {})", error.message(), connection.origin);
+    let error = error.with_message(message);
+    if error.kind != CliErrorKind::Unreachable || !is_local_cluster(connection) {
+        return error;
     }
+
+    error.help(if connection.is_dev {
+        "restart it by running `runyard dev` in the same directory as before; `runyard doctor` checks \
+         the connection"
+} else {
+        "is the coordinator running? Check the service with `systemctl status runyard-server`, or start \
+         one manually with `runyard server --dir DIR`"
+})
 }

@@ -52,23 +52,25 @@ impl Client {
         &self,
         target: &str,
         rank: Option<u32>,
-        what: What,
+        errand: What,
     ) -> Result<ExecStream> {
-        let first = OpenRequest {
+        let open_request = OpenRequest {
             project: self.project.clone(),
             target: target.to_owned(),
             rank,
-            errand: Some(Errand { what: Some(what) }),
+            errand: Some(Errand { what: Some(errand) }),
             input: None,
         };
+
         let (requests, mut responses) = retry_if_not_executed(|| async {
-            let (requests, receive) = mpsc::channel(OUTGOING_MAX);
+            let (requests, receiver) = mpsc::channel(OUTGOING_MAX);
             // The channel is empty, so this does not block.
-            let _ = requests.send(first.clone()).await;
-            let answer = self.workers().open(ReceiverStream::new(receive)).await;
-            answer.map(|answer| answer.map(|responses| (requests, responses)))
+            let _ = requests.send(open_request.clone()).await;
+            let response = self.workers().open(ReceiverStream::new(receiver)).await;
+            response.map(|response| response.map(|responses| (requests, responses)))
         })
         .await?;
+
         match responses.message().await?.and_then(|message| message.part) {
             Some(worker_output::Part::Entered(entered)) => {
                 Ok(ExecStream { worker: entered.worker, requests, responses })
@@ -96,77 +98,90 @@ impl ExecStream {
     ) -> Result<u32> {
         let Self { worker, requests, mut responses } = self;
         let window = FlowWindow::default();
-        let (out, out_arrived) = duplex(WINDOW_BYTES);
-        let (mut err, err_arrived) = duplex(WINDOW_BYTES);
-        let taken = |bytes| input_request(worker_input::Part::Taken(bytes));
-        let receiving = async {
-            let mut out = Some(out);
-            while let Some(message) =
-                responses.message().await.map_err(|status| lost(&worker, status))?
+        let (stdout_buffer, buffered_stdout) = duplex(WINDOW_BYTES);
+        let (mut stderr_buffer, buffered_stderr) = duplex(WINDOW_BYTES);
+        let acknowledge = |bytes| input_request(worker_input::Part::Taken(bytes));
+
+        let receive_output = async {
+            let mut stdout_buffer = Some(stdout_buffer);
+            while let Some(message) = responses
+                .message()
+                .await
+                .map_err(|status| connection_lost_error(&worker, status))?
             {
                 // Each buffer holds a full flow-control window, so these writes never block control
                 // messages.
                 match message.part {
                     Some(worker_output::Part::Stdout(bytes)) => {
-                        if let Some(out) = &mut out {
-                            out.write_all(&bytes).await.map_err(closed)?;
+                        if let Some(stdout_buffer) = &mut stdout_buffer {
+                            stdout_buffer.write_all(&bytes).await.map_err(write_error)?;
                         }
                     }
                     Some(worker_output::Part::Stderr(bytes)) => {
-                        err.write_all(&bytes).await.map_err(closed)?;
+                        stderr_buffer.write_all(&bytes).await.map_err(write_error)?;
                     }
-                    Some(worker_output::Part::End(_)) => out = None,
+                    Some(worker_output::Part::End(_)) => stdout_buffer = None,
                     Some(worker_output::Part::Taken(bytes)) => window.taken(bytes),
                     Some(worker_output::Part::Exited(exited)) => {
-                        drop(err);
+                        drop(stderr_buffer);
                         return Ok(exited.code);
                     }
                     Some(worker_output::Part::Entered(_)) | None => {}
                 }
             }
-            Err(lost(&worker, Status::unavailable("the response stream ended unexpectedly")))
+            Err(connection_lost_error(
+                &worker,
+                Status::unavailable("the response stream ended unexpectedly"),
+            ))
         };
-        let feeding = async {
+
+        let send_input = async {
             let data = |bytes| input_request(worker_input::Part::Data(bytes));
             flow_control::send(input, &window, &requests, data, pending()).await;
             let _ = requests.send(input_request(worker_input::Part::End(true))).await;
             pending::<()>().await;
         };
-        let writing = async {
+
+        let write_output = async {
             tokio::try_join!(
-                receiving,
+                receive_output,
                 async {
-                    flow_control::write(out_arrived, stdout, &requests, taken).await.map_err(closed)
+                    flow_control::write(buffered_stdout, stdout, &requests, acknowledge)
+                        .await
+                        .map_err(write_error)
                 },
                 async {
-                    flow_control::write(err_arrived, stderr, &requests, taken).await.map_err(closed)
+                    flow_control::write(buffered_stderr, stderr, &requests, acknowledge)
+                        .await
+                        .map_err(write_error)
                 },
             )
         };
+
         tokio::select! {
-            over = writing => over.map(|(code, (), ())| code),
-            // `feeding` never completes: output is still received after the input has ended.
-            () = feeding => Ok(0),
+            result = write_output => result.map(|(code, (), ())| code),
+            // `send_input` never completes: output is still received after the input has ended.
+            () = send_input => Ok(0),
         }
     }
 }
 
-fn closed(error: io::Error) -> CliError {
+fn write_error(error: io::Error) -> CliError {
     match error.kind() {
         io::ErrorKind::BrokenPipe => CliError::new(CliErrorKind::OutputClosed, "output closed"),
         _ => CliError::failed("failed to write the received data").because(error),
     }
 }
 
-fn lost(worker: &str, status: Status) -> CliError {
+fn connection_lost_error(worker: &str, status: Status) -> CliError {
     let error = CliError::from(status);
     match error.kind {
         CliErrorKind::Unreachable => {
-            let told = format!(
+            let description = format!(
                 "lost the connection to {worker}, which ended your session there: {}",
                 error.message()
             );
-            error.with_message(told).help("the worker is still running; try again")
+            error.with_message(description).help("the worker is still running; try again")
         }
         _ => error,
     }

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use runyard_errors::Result;
 use runyard_proto::v1;
+use runyard_transport::retry::Backoff;
 use runyard_transport::task;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::Streaming;
 
-use super::retry::RetryBackoff;
+use super::retry::retry_pause;
 use super::{Client, is_finished};
 
 /// One update about a followed run.
@@ -25,7 +26,7 @@ pub enum RunUpdate {
 }
 
 /// Number of updates buffered for a slow reader before backpressure applies.
-const QUEUE: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 /// Delay after an event, so that a burst of changes causes a single fetch.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(50);
 /// How often to fetch the state without an event, in case one was missed.
@@ -33,8 +34,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a run may be queued before the client asks why.
 const WAIT_REASON_DELAY: Duration = Duration::from_secs(3);
-/// Minimum and maximum interval between `Why` requests. The interval doubles each time.
-const AGAIN: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(1_000)];
+/// The intervals between `Why` requests.
+const WAIT_REASON_BACKOFF: Backoff =
+    Backoff::new(Duration::from_secs(60), Duration::from_secs(1_000));
 
 /// A stream of run updates. It ends when the run has finished and its log is complete.
 #[derive(Debug)]
@@ -62,7 +64,7 @@ impl Drop for RunUpdateStream {
 impl Client {
     /// Follows a run's state and log. The logs of trials are left out, because a sweep has many.
     pub fn follow(&self, run: &str) -> RunUpdateStream {
-        let (sender, receiver) = mpsc::channel(QUEUE);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let tasks = vec![
             self.spawn_state_follower(run, sender.clone()),
             self.spawn_log_follower(run, sender),
@@ -72,7 +74,7 @@ impl Client {
 
     /// Follows a run's state only.
     pub fn follow_state(&self, run: &str) -> RunUpdateStream {
-        let (sender, receiver) = mpsc::channel(QUEUE);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         RunUpdateStream { receiver, tasks: vec![self.spawn_state_follower(run, sender)] }
     }
 
@@ -102,15 +104,16 @@ impl Client {
             without_trials: true,
             ..Default::default()
         });
+
         task::spawn("follow-log", async move {
             loop {
-                let happening = match logs.next().await {
+                let update = match logs.next().await {
                     Ok(None) => return,
                     Ok(Some(record)) => Ok(RunUpdate::Log(record)),
                     Err(error) => Err(error),
                 };
-                let failed = happening.is_err();
-                if sender.send(happening).await.is_err() || failed {
+                let is_error = update.is_err();
+                if sender.send(update).await.is_err() || is_error {
                     return;
                 }
             }
@@ -131,64 +134,74 @@ impl Client {
 /// Schedules the requests that ask why a run is waiting.
 #[derive(Debug, Default)]
 struct WaitReasonPoll {
-    at: Option<Instant>,
-    pause: Duration,
+    due_at: Option<Instant>,
+    requests_sent: u32,
 }
 
 impl WaitReasonPoll {
-    /// Returns whether a `Why` request is due. Resets the schedule if `waits` is false.
-    fn is_due(&mut self, waits: bool, now: Instant) -> bool {
-        if !waits {
+    /// Returns whether a `Why` request is due. Resets the schedule if `is_waiting` is false.
+    fn is_due(&mut self, is_waiting: bool, now: Instant) -> bool {
+        if !is_waiting {
             *self = Self::default();
             return false;
         }
-        if now < *self.at.get_or_insert(now + WAIT_REASON_DELAY) {
+        if now < *self.due_at.get_or_insert(now + WAIT_REASON_DELAY) {
             return false;
         }
-        self.pause = (self.pause * 2).clamp(AGAIN[0], AGAIN[1]);
-        self.at = Some(now + self.pause);
+
+        self.due_at = Some(now + WAIT_REASON_BACKOFF.ceiling(self.requests_sent));
+        self.requests_sent += 1;
         true
     }
 
     /// Returns how long to wait for an event without missing the next poll or `Why` request.
-    fn patience(&self, now: Instant) -> Duration {
-        self.at.map_or(POLL_INTERVAL, |at| at.saturating_duration_since(now).min(POLL_INTERVAL))
+    fn event_timeout(&self, now: Instant) -> Duration {
+        self.due_at.map_or(POLL_INTERVAL, |due_at| {
+            due_at.saturating_duration_since(now).min(POLL_INTERVAL)
+        })
     }
 }
 
 /// Returns whether a run has a queued task and no active one.
 pub fn waits(run: &v1::Run) -> bool {
-    let has = |words: &[&str]| {
-        run.stages.iter().any(|s| s.tasks.iter().any(|task| words.contains(&task.state.as_str())))
+    let has_task_in = |states: &[&str]| {
+        run.stages
+            .iter()
+            .any(|stage| stage.tasks.iter().any(|task| states.contains(&task.state.as_str())))
     };
-    has(&["queued"]) && !has(&["starting", "running", "unknown"])
+    has_task_in(&["queued"]) && !has_task_in(&["starting", "running", "unknown"])
 }
 
 /// Fetches the run's state initially, after each event about it and periodically, and sends it when
 /// it has changed.
 async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdate>>) -> Result<()> {
     let mut events = None;
-    let mut backoff = RetryBackoff::default();
-    let (mut last, mut asking) = (None, WaitReasonPoll::default());
+    let mut stream_failures = 0;
+    let mut last_sent = None;
+    let mut wait_reason_poll = WaitReasonPoll::default();
+
     loop {
-        let now = client.run(run).await?;
-        let (over, waits) = (is_finished(&now.state), waits(&now));
-        if last.as_ref() != Some(&now) {
-            last = Some(now.clone());
-            if sender.send(Ok(RunUpdate::Run(Box::new(now)))).await.is_err() {
+        let current = client.run(run).await?;
+        let has_finished = is_finished(&current.state);
+        let is_waiting = waits(&current);
+        if last_sent.as_ref() != Some(&current) {
+            last_sent = Some(current.clone());
+            if sender.send(Ok(RunUpdate::Run(Box::new(current)))).await.is_err() {
                 return Ok(());
             }
         }
-        if over {
+        if has_finished {
             return Ok(());
         }
+
         // The reason is optional, so a failed request is ignored.
-        if asking.is_due(waits, Instant::now())
-            && let Ok(why) = client.why(run).await
-            && sender.send(Ok(RunUpdate::Waits(Box::new(why)))).await.is_err()
+        if wait_reason_poll.is_due(is_waiting, Instant::now())
+            && let Ok(reason) = client.why(run).await
+            && sender.send(Ok(RunUpdate::Waits(Box::new(reason)))).await.is_err()
         {
             return Ok(());
         }
+
         let Some(stream) = &mut events else {
             let (index, _) = client.list(true, 1).await?;
             let request = v1::EventsRequest {
@@ -201,17 +214,24 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
             // Fetch again to catch changes made before the stream started.
             continue;
         };
-        match tokio::time::timeout(asking.patience(Instant::now()), news(stream)).await {
+
+        match tokio::time::timeout(
+            wait_reason_poll.event_timeout(Instant::now()),
+            wait_for_event(stream),
+        )
+        .await
+        {
             Err(_) => {}
             Ok(true) => {
-                backoff.reset();
+                stream_failures = 0;
                 tokio::time::sleep(DEBOUNCE_DELAY).await;
             }
             // The stream ended: the reader was too slow, the coordinator was lost, or the events
             // were compacted. Resubscribe at the current index.
             Ok(false) => {
                 events = None;
-                backoff.sleep(None).await;
+                retry_pause(stream_failures, None).await;
+                stream_failures += 1;
             }
         }
     }
@@ -219,7 +239,7 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
 
 /// Waits for an event, and returns false if the stream ends. Skips bookmarks, which only report the
 /// current index.
-async fn news(stream: &mut Streaming<v1::Event>) -> bool {
+async fn wait_for_event(stream: &mut Streaming<v1::Event>) -> bool {
     while let Ok(Some(event)) = stream.message().await {
         if !event.bookmark {
             return true;
@@ -235,13 +255,13 @@ mod tests {
     #[test]
     fn wait_reason_polling_backs_off() {
         let begun = Instant::now();
-        let mut asking = WaitReasonPoll::default();
+        let mut wait_reason_poll = WaitReasonPoll::default();
         let asked: Vec<u64> = (0..4_000)
-            .filter(|second| asking.is_due(true, begun + Duration::from_secs(*second)))
+            .filter(|second| wait_reason_poll.is_due(true, begun + Duration::from_secs(*second)))
             .collect();
         assert_eq!(asked, [3, 63, 183, 423, 903, 1_863, 2_863, 3_863]);
-        assert!(!asking.is_due(false, begun));
-        assert!(!asking.is_due(true, begun), "it begins anew");
-        assert_eq!(asking.patience(begun), WAIT_REASON_DELAY);
+        assert!(!wait_reason_poll.is_due(false, begun));
+        assert!(!wait_reason_poll.is_due(true, begun), "it begins anew");
+        assert_eq!(wait_reason_poll.event_timeout(begun), WAIT_REASON_DELAY);
     }
 }

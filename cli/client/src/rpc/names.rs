@@ -25,25 +25,29 @@ impl RunTarget {
             rest => format!("{}/{rest}", self.run),
         }
     }
+
     /// Returns the stage's name, if the target names one.
     pub fn stage(&self) -> Option<&str> {
         let stage = self.rest.split(['[', ':']).next().unwrap_or_default();
-        let stage = match self.rest.contains('[') {
-            true => stage,
-            // `train.2` is an attempt of `train`, but stage names may also contain dots.
-            false => match stage.rsplit_once('.') {
-                Some((name, number)) if number.bytes().all(|b| b.is_ascii_digit()) => name,
-                _ => stage,
-            },
+        // `train.2` is an attempt of `train`, but stage names may also contain dots.
+        let has_index = self.rest.contains('[');
+        let stage = match stage.rsplit_once('.') {
+            Some((name, number)) if !has_index && number.bytes().all(|b| b.is_ascii_digit()) => {
+                name
+            }
+            _ => stage,
         };
         (!stage.is_empty()).then_some(stage)
     }
+
     /// Returns whether the task with `key` is inside this target or contains it.
     pub fn covers(&self, key: &str) -> bool {
-        let own = self.key();
-        key == own
-            || key.strip_prefix(&own).is_some_and(|tail| tail.starts_with(['/', '[', '.', ':']))
-            || own.strip_prefix(key).is_some_and(|tail| tail.starts_with(['.', ':']))
+        let target_key = self.key();
+        key == target_key
+            || key
+                .strip_prefix(&target_key)
+                .is_some_and(|tail| tail.starts_with(['/', '[', '.', ':']))
+            || target_key.strip_prefix(key).is_some_and(|tail| tail.starts_with(['.', ':']))
     }
 }
 
@@ -64,7 +68,7 @@ impl Client {
         let rest = match label(rest) {
             None => rest.to_owned(),
             Some((stage, label, tail)) => {
-                let index = index_of(&self.run(&run).await?, stage, label)?;
+                let index = task_index(&self.run(&run).await?, stage, label)?;
                 format!("{stage}[{index}]{tail}")
             }
         };
@@ -75,6 +79,7 @@ impl Client {
         if is_run_name(head) {
             return Ok(head.to_owned());
         }
+
         if head == "@last" {
             let (_, runs) = self.list(true, 1).await?;
             let last = runs.into_iter().max_by_key(|run| run.created_ms);
@@ -82,18 +87,21 @@ impl Client {
                 CliError::not_found("no runs yet").help("start one with `runyard run`")
             });
         }
+
         let prefix = head.to_ascii_uppercase();
         if prefix.len() < PREFIX_MIN || !prefix.bytes().all(|b| b.is_ascii_alphanumeric()) {
             return Err(CliError::usage(format!("invalid run name `{head}`"))
                 .help("run names look like digits-42; list them with `runyard ps -a`"));
         }
+
         let (_, runs) = self.list(true, 0).await?;
-        let found: Vec<&v1::Run> = runs.iter().filter(|run| run.uid.starts_with(&prefix)).collect();
-        match found.as_slice() {
+        let matching_runs: Vec<&v1::Run> =
+            runs.iter().filter(|run| run.uid.starts_with(&prefix)).collect();
+        match matching_runs.as_slice() {
             [run] => Ok(run.name.clone()),
             [] => {
-                let of_pipeline = runs.iter().filter(|run| run.pipeline == head);
-                let newest = of_pipeline.max_by_key(|run| run.created_ms);
+                let pipeline_runs = runs.iter().filter(|run| run.pipeline == head);
+                let newest = pipeline_runs.max_by_key(|run| run.created_ms);
                 let help = match newest {
                     Some(run) => format!("the latest run of this pipeline is {}", run.name),
                     None => {
@@ -124,22 +132,23 @@ fn label(rest: &str) -> Option<(&str, &str, &str)> {
 }
 
 /// Returns the index of the task with `label`. The axes may be in any order.
-fn index_of(run: &v1::Run, stage: &str, label: &str) -> Result<u32> {
-    let sorted = |text: &str| {
+fn task_index(run: &v1::Run, stage_name: &str, label: &str) -> Result<u32> {
+    let sort_axes = |text: &str| {
         let mut axes: Vec<&str> = text.split(',').map(str::trim).collect();
         axes.sort_unstable();
         axes.join(",")
     };
-    let Some(found) = run.stages.iter().find(|s| s.name == stage) else {
-        return Err(CliError::not_found(format!("{} has no stage `{stage}`", run.name)));
+    let Some(stage) = run.stages.iter().find(|stage| stage.name == stage_name) else {
+        return Err(CliError::not_found(format!("{} has no stage `{stage_name}`", run.name)));
     };
-    let wanted = sorted(label);
-    let task = found.tasks.iter().find(|task| sorted(&task.label) == wanted);
+
+    let sorted_label = sort_axes(label);
+    let task = stage.tasks.iter().find(|task| sort_axes(&task.label) == sorted_label);
     let index = task.and_then(|task| task.key.rsplit_once('[')?.1.strip_suffix(']')?.parse().ok());
     index.ok_or_else(|| {
         let labels: Vec<&str> =
-            found.tasks.iter().take(5).map(|task| task.label.as_str()).collect();
-        CliError::not_found(format!("{}/{stage} has no task `{label}`", run.name))
+            stage.tasks.iter().take(5).map(|task| task.label.as_str()).collect();
+        CliError::not_found(format!("{}/{stage_name} has no task `{label}`", run.name))
             .help(format!("task labels: {}", labels.join(" · ")))
     })
 }
@@ -195,10 +204,13 @@ mod tests {
         let run = v1::Run { name: "d-1".into(), stages: vec![stage], ..Default::default() };
         assert_eq!(label("eval[suite=ood, seed=0].2"), Some(("eval", "suite=ood, seed=0", ".2")));
         assert_eq!(label("eval[3]"), None);
-        assert_eq!(index_of(&run, "eval", "suite=ood, seed=0").expect("is there"), 1);
+        assert_eq!(task_index(&run, "eval", "suite=ood, seed=0").expect("is there"), 1);
         assert!(
-            index_of(&run, "eval", "suite=x").expect_err("is not").render().contains("suite=clean")
+            task_index(&run, "eval", "suite=x")
+                .expect_err("is not")
+                .render()
+                .contains("suite=clean")
         );
-        assert!(index_of(&run, "train", "suite=x").is_err());
+        assert!(task_index(&run, "train", "suite=x").is_err());
     }
 }

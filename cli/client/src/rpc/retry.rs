@@ -1,12 +1,17 @@
 //! Timeouts and retries for RPCs. Requests are retried while no coordinator responds, so a failover
 //! only delays a command.
+//!
+//! The generic functions are compiled once per call site, and there are about a hundred. They only
+//! start and poll an attempt; the rest is in `RetrySchedule` and `AttemptDeadline`.
 
 use std::future::Future;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use runyard_errors::Result;
-use runyard_transport::retry::{self, RetryDecision, classify, is_not_executed};
-use tokio::time::Instant;
+use runyard_transport::retry::{Backoff, RetryDecision, classify, is_not_executed};
+use tokio::time::{Instant, Sleep, sleep};
 use tonic::{Code, Response, Status};
 
 use super::Client;
@@ -16,7 +21,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of an attempt for which the coordinator reads a whole tree, of up to millions of files.
 const SLOW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The backoff delays and the total time budget for retries.
-pub(super) const RETRY_POLICY: retry::Backoff = retry::Backoff {
+pub(super) const RETRY_POLICY: Backoff = Backoff {
     base: Duration::from_millis(50),
     max: Duration::from_secs(2),
     budget: Duration::from_secs(30),
@@ -32,8 +37,8 @@ impl Client {
         C: FnMut(Self) -> F,
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let client = Self { auth: self.auth.clone().keyed(), ..self.clone() };
-        retry(|| call(client.clone())).await
+        let client = self.with_idempotency_key();
+        repeat(RetrySchedule::default(), || call(client.clone())).await
     }
 
     /// Like [`Self::write`], for a request that can take the coordinator minutes.
@@ -42,9 +47,14 @@ impl Client {
         C: FnMut(Self) -> F,
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let client = Self { auth: self.auth.clone().keyed(), ..self.clone() };
-        repeat(RETRY_POLICY.budget, SLOW_ATTEMPT_TIMEOUT, is_retryable, || call(client.clone()))
-            .await
+        let client = self.with_idempotency_key();
+        let schedule =
+            RetrySchedule { attempt_timeout: SLOW_ATTEMPT_TIMEOUT, ..RetrySchedule::default() };
+        repeat(schedule, || call(client.clone())).await
+    }
+
+    fn with_idempotency_key(&self) -> Self {
+        Self { auth: self.auth.clone().keyed(), ..self.clone() }
     }
 }
 
@@ -54,7 +64,7 @@ where
     C: FnMut() -> F,
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    retry_for(RETRY_POLICY.budget, call).await
+    repeat(RetrySchedule::default(), call).await
 }
 
 /// Sends a request that is not idempotent. Retries only if the error shows that it was not
@@ -64,25 +74,13 @@ where
     C: FnMut() -> F,
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    let may_repeat = |status: &Status| is_retryable(status) && is_not_executed(status);
-    repeat(RETRY_POLICY.budget, ATTEMPT_TIMEOUT, may_repeat, call).await
+    repeat(RetrySchedule::if_not_executed(), call).await
 }
 
 /// Sends a request once, with a timeout and no retry. Used to probe the current state.
 pub async fn once<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
-    Ok(with_deadline(ATTEMPT_TIMEOUT, call).await?.into_inner())
-}
-
-async fn with_deadline<T>(
-    timeout: Duration,
-    call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<Response<T>, Status> {
-    match tokio::time::timeout(timeout, call).await {
-        Ok(answer) => answer,
-        Err(_) => Err(Status::deadline_exceeded(format!(
-            "timed out after {timeout:?} waiting for a response"
-        ))),
-    }
+    let deadline = AttemptDeadline::after(ATTEMPT_TIMEOUT);
+    Ok(Attempt { response: pin!(call), deadline }.await?)
 }
 
 /// Retries on transient errors until `budget` has elapsed.
@@ -91,32 +89,27 @@ where
     C: FnMut() -> F,
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    repeat(budget, ATTEMPT_TIMEOUT, is_retryable, call).await
+    repeat(RetrySchedule::with_budget(budget), call).await
 }
 
-async fn repeat<T, F, C>(
-    budget: Duration,
-    attempt_timeout: Duration,
-    may_repeat: impl Fn(&Status) -> bool,
-    mut call: C,
-) -> Result<T>
+/// Repeats `call` until it succeeds or `schedule` gives up.
+pub(super) async fn repeat<T, F, C>(mut schedule: RetrySchedule, mut call: C) -> Result<T>
 where
     C: FnMut() -> F,
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    let give_up = Instant::now() + budget;
-    let mut backoff = RetryBackoff::default();
     loop {
-        match with_deadline(attempt_timeout, call()).await {
-            Ok(answer) => return Ok(answer.into_inner()),
-            Err(status) if !may_repeat(&status) || Instant::now() >= give_up => {
-                return Err(status.into());
+        // A failed attempt is dropped, which cancels its request, before the pause begins.
+        let status = {
+            let response = pin!(call());
+            let attempt =
+                Attempt { response, deadline: AttemptDeadline::after(schedule.attempt_timeout) };
+            match attempt.await {
+                Ok(message) => return Ok(message),
+                Err(status) => status,
             }
-            Err(status) => {
-                tracing::info!(%status, "request failed; retrying");
-                backoff.sleep(Some(&status)).await;
-            }
-        }
+        };
+        schedule.pause_or_give_up(status)?.await;
     }
 }
 
@@ -126,25 +119,118 @@ pub fn is_retryable(status: &Status) -> bool {
         || matches!(classify(status), RetryDecision::Retry { .. })
 }
 
-/// Backoff state between retries. Honours the delay that an overloaded coordinator asks for.
-#[derive(Debug, Default)]
-pub(crate) struct RetryBackoff {
-    attempt: u32,
+/// Returns the pause before the next retry, after `retries` earlier ones. Honours the delay that an
+/// overloaded coordinator asks for in `last_error`.
+pub(super) fn retry_pause(retries: u32, last_error: Option<&Status>) -> Sleep {
+    let retry_after = match last_error.map(classify) {
+        Some(RetryDecision::Retry { after }) => after,
+        Some(RetryDecision::Final) | None => None,
+    };
+    sleep(RETRY_POLICY.draw(retries, retry_after))
 }
 
-impl RetryBackoff {
-    /// Sleeps before the next attempt. `status` is the last error, if there was one.
-    pub(crate) async fn sleep(&mut self, status: Option<&Status>) {
-        let asked = match status.map(classify) {
-            Some(RetryDecision::Retry { after }) => after,
-            Some(RetryDecision::Final) | None => None,
-        };
-        let delay = RETRY_POLICY.draw(self.attempt, asked);
-        self.attempt = self.attempt.saturating_add(1);
-        tokio::time::sleep(delay).await;
+/// Decides whether and when one request is retried.
+pub(super) struct RetrySchedule {
+    give_up_at: Instant,
+    attempt_timeout: Duration,
+    may_retry: fn(&Status) -> bool,
+    retries: u32,
+}
+
+impl Default for RetrySchedule {
+    fn default() -> Self {
+        Self::with_budget(RETRY_POLICY.budget)
     }
-    /// Resets the delay after a success.
-    pub(crate) fn reset(&mut self) {
-        self.attempt = 0;
+}
+
+impl RetrySchedule {
+    /// Retries transient errors for `budget` from now.
+    pub(super) fn with_budget(budget: Duration) -> Self {
+        Self {
+            give_up_at: Instant::now() + budget,
+            attempt_timeout: ATTEMPT_TIMEOUT,
+            may_retry: is_retryable,
+            retries: 0,
+        }
+    }
+
+    fn if_not_executed() -> Self {
+        Self {
+            may_retry: |status| is_retryable(status) && is_not_executed(status),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the pause before the next attempt, or `status` as the request's final error.
+    fn pause_or_give_up(&mut self, status: Status) -> Result<Sleep> {
+        if !(self.may_retry)(&status) || Instant::now() >= self.give_up_at {
+            return Err(status.into());
+        }
+
+        tracing::info!(%status, "request failed; retrying");
+        let pause = retry_pause(self.retries, Some(&status));
+        self.retries += 1;
+        Ok(pause)
+    }
+}
+
+/// Waits for a response until a deadline, with less generic code than `tokio::time::timeout`.
+struct Attempt<'a, F> {
+    response: Pin<&'a mut F>,
+    deadline: AttemptDeadline,
+}
+
+impl<T, F: Future<Output = Result<Response<T>, Status>>> Future for Attempt<'_, F> {
+    type Output = Result<T, Status>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { response, deadline } = self.get_mut();
+        Poll::Ready(match response.as_mut().poll(cx) {
+            Poll::Ready(Ok(response)) => Ok(response.into_inner()),
+            Poll::Ready(Err(status)) => Err(status),
+            Poll::Pending => Err(ready!(deadline.poll_expired(cx))),
+        })
+    }
+}
+
+struct AttemptDeadline {
+    timeout: Duration,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl AttemptDeadline {
+    fn after(timeout: Duration) -> Self {
+        Self { timeout, timer: Box::pin(sleep(timeout)) }
+    }
+
+    fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
+        ready!(self.timer.as_mut().poll(cx));
+        let message = format!("timed out after {:?} waiting for a response", self.timeout);
+        Poll::Ready(Status::deadline_exceeded(message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn attempt_without_a_response_times_out_and_is_retried() {
+        let schedule = RetrySchedule {
+            attempt_timeout: Duration::from_millis(10),
+            ..RetrySchedule::default()
+        };
+        let mut attempts = 0;
+        let response = repeat(schedule, || {
+            attempts += 1;
+            async move {
+                if attempts == 1 {
+                    std::future::pending().await
+                } else {
+                    Ok(Response::new(attempts))
+                }
+            }
+        });
+        assert_eq!(response.await.expect("the second attempt succeeds"), 2);
     }
 }

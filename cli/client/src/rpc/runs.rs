@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{Client, RunUpdate, retry};
 
 /// Maximum number of runs requested per page.
-const PAGE: u32 = 1_000;
+const PAGE_SIZE: u32 = 1_000;
 
 /// Returns whether a run state is terminal.
 pub fn is_finished(state: &str) -> bool {
@@ -48,44 +48,48 @@ impl Client {
 
     /// Lists up to `limit` runs (0 for all), newest first, and returns them with the index they
     /// were read at.
-    pub async fn list(&self, all: bool, limit: u32) -> Result<(u64, Vec<v1::Run>)> {
+    pub async fn list(&self, include_finished: bool, limit: u32) -> Result<(u64, Vec<v1::Run>)> {
         let mut items = Vec::new();
         let mut page_token = String::new();
         let mut index = None;
+
         loop {
-            let left = if limit == 0 { PAGE } else { (limit - items.len() as u32).min(PAGE) };
+            let page_limit =
+                if limit == 0 { PAGE_SIZE } else { (limit - items.len() as u32).min(PAGE_SIZE) };
             let request = v1::ListRunsRequest {
                 project: self.project.clone(),
-                all,
-                limit: left,
+                all: include_finished,
+                limit: page_limit,
                 page_token: page_token.clone(),
             };
-            let read = self.read(|client| {
+            let page_request = self.read(|client| {
                 let (mut runs, request) = (client.runs(), request.clone());
                 async move { runs.list(request).await }
             });
-            let page = read.await?;
+            let page = page_request.await?;
+
             // Return the first page's index: a watch can resume from it without a gap.
             let index = *index.get_or_insert(page.index);
             items.extend(page.items);
-            let enough = limit > 0 && items.len() >= limit as usize;
-            if enough {
+            let has_enough = limit > 0 && items.len() >= limit as usize;
+            if has_enough {
                 items.truncate(limit as usize);
             }
-            let stuck = page.next_page_token == page_token;
-            if enough || page.next_page_token.is_empty() || stuck {
+
+            let is_token_repeated = page.next_page_token == page_token;
+            if has_enough || page.next_page_token.is_empty() || is_token_repeated {
                 return Ok((index, items));
             }
             page_token = page.next_page_token;
         }
     }
 
-    /// Waits until a run has finished. Fails with `Pending` if `limit` elapses first.
-    pub async fn wait(&self, run: &str, limit: Option<Duration>) -> Result<v1::Run> {
-        let waiting = async {
-            let mut follow = self.follow_state(run);
-            while let Some(happening) = follow.next().await {
-                if let RunUpdate::Run(run) = happening?
+    /// Waits until a run has finished. Fails with `Pending` if `timeout` elapses first.
+    pub async fn wait(&self, run: &str, timeout: Option<Duration>) -> Result<v1::Run> {
+        let until_finished = async {
+            let mut updates = self.follow_state(run);
+            while let Some(update) = updates.next().await {
+                if let RunUpdate::Run(run) = update?
                     && is_finished(&run.state)
                 {
                     return Ok(*run);
@@ -93,12 +97,13 @@ impl Client {
             }
             self.run(run).await
         };
-        let Some(limit) = limit else { return waiting.await };
-        match tokio::time::timeout_at(Instant::now() + limit, waiting).await {
+
+        let Some(timeout) = timeout else { return until_finished.await };
+        match tokio::time::timeout_at(Instant::now() + timeout, until_finished).await {
             Ok(run) => run,
             Err(_) => Err(CliError::new(
                 CliErrorKind::Pending,
-                format!("timed out after {limit:?} waiting for {run} to finish"),
+                format!("timed out after {timeout:?} waiting for {run} to finish"),
             )
             .help(format!("the run continues; use `runyard watch {run}` to keep waiting"))),
         }
@@ -114,8 +119,10 @@ impl Client {
                 let gate = run
                     .stages
                     .iter()
-                    .filter(|s| s.approval.as_ref().is_none_or(|it| it.state != "rejected"))
-                    .find(|s| s.kind == "gate" && s.state == "failed");
+                    .filter(|stage| {
+                        stage.approval.as_ref().is_none_or(|approval| approval.state != "rejected")
+                    })
+                    .find(|stage| stage.kind == "gate" && stage.state == "failed");
                 match gate {
                     Some(stage) => {
                         gate_exit(&self.gate(&format!("{}/{}", run.name, stage.name)).await?)

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use runyard_errors::Result;
+use futures::future::BoxFuture;
+use runyard_errors::{CliError, Result};
 use runyard_output::Printer;
 use runyard_proto::v1;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use super::retry::retry_for;
-use super::{Client, once, retry};
+use super::retry::{RetrySchedule, repeat};
+use super::{Client, once};
 
 /// How long a command waits for a leader before it accepts stale data. Several times the length of
 /// an election.
@@ -24,6 +25,49 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct StaleReads {
     printer: Printer,
     is_active: Arc<AtomicBool>,
+}
+
+/// The part of [`Client::read`] that is not generic. If the fallback is enabled but not yet active,
+/// a short wait for the leader precedes the phase with the full retry budget.
+struct ReadPhase {
+    client: Client,
+    /// When the wait for the leader began; `None` in the last phase.
+    leader_wait_start: Option<Instant>,
+}
+
+impl ReadPhase {
+    fn first(client: &Client) -> Self {
+        match &client.stale_reads {
+            Some(stale_reads) if !stale_reads.is_active.load(Ordering::Relaxed) => {
+                Self { client: client.clone(), leader_wait_start: Some(Instant::now()) }
+            }
+            _ => Self::last(client),
+        }
+    }
+
+    fn last(client: &Client) -> Self {
+        Self { client: client.reader(), leader_wait_start: None }
+    }
+
+    fn schedule(&self) -> RetrySchedule {
+        match self.leader_wait_start {
+            Some(_) => RetrySchedule::with_budget(LEADER_WAIT_TIMEOUT),
+            None => RetrySchedule::default(),
+        }
+    }
+
+    /// Moves on to the last phase if the wait for the leader has timed out. Otherwise `error` is final.
+    fn advance(&mut self, error: CliError) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if self.leader_wait_start.is_none_or(|start| start.elapsed() < LEADER_WAIT_TIMEOUT) {
+                return Err(error);
+            }
+
+            self.client.activate_if_leaderless().await;
+            *self = Self::last(&self.client);
+            Ok(())
+        })
+    }
 }
 
 impl Client {
@@ -41,20 +85,14 @@ impl Client {
         C: FnMut(Self) -> F,
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let Some(stale_reads) = &self.stale_reads else {
-            return retry(|| call(self.clone())).await;
-        };
-        if !stale_reads.is_active.load(Ordering::Relaxed) {
-            let begun = Instant::now();
-            match retry_for(LEADER_WAIT_TIMEOUT, || call(self.clone())).await {
-                Err(_) if begun.elapsed() >= LEADER_WAIT_TIMEOUT => {
-                    self.activate_if_leaderless(stale_reads).await
-                }
-                done => return done,
-            }
+        let mut phase = ReadPhase::first(self);
+        loop {
+            let error = match repeat(phase.schedule(), || call(phase.client.clone())).await {
+                Ok(message) => return Ok(message),
+                Err(error) => error,
+            };
+            phase.advance(error).await?;
         }
-        let client = self.reader();
-        retry(|| call(client.clone())).await
     }
 
     /// Returns a client that accepts stale responses if the fallback is already active. Used for
@@ -69,7 +107,9 @@ impl Client {
 
     /// Activates stale reads if the cluster has no leader. The timeout alone could also mean that
     /// the coordinators are busy.
-    async fn activate_if_leaderless(&self, stale_reads: &StaleReads) {
+    async fn activate_if_leaderless(&self) {
+        let Some(stale_reads) = &self.stale_reads else { return };
+
         let mut fleet = self.clone().stale().fleet();
         // A coordinator that cannot report its status cannot serve other stale reads either.
         let Ok(status) = once(fleet.status(v1::StatusRequest {})).await else { return };

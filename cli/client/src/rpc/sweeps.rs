@@ -26,19 +26,32 @@ impl Client {
     ) -> Result<v1::ExtendSweepResponse> {
         self.write(|client| {
             let mut sweeps = client.sweeps();
-            let (project, run, stage) = (client.project, target.run.clone(), target.rest.clone());
-            let request = v1::ExtendSweepRequest { project, run, stage, trials, gpu_ms };
+            let request = v1::ExtendSweepRequest {
+                project: client.project,
+                run: target.run.clone(),
+                stage: target.rest.clone(),
+                trials,
+                gpu_ms,
+            };
             async move { sweeps.extend_sweep(request).await }
         })
         .await
     }
 
-    /// Ends a sweep's search. With `now`, its running trials are cancelled too.
-    pub async fn stop_sweep(&self, target: &RunTarget, now: bool) -> Result<v1::StopSweepResponse> {
+    /// Ends a sweep's search. With `cancel_running`, its running trials are cancelled too.
+    pub async fn stop_sweep(
+        &self,
+        target: &RunTarget,
+        cancel_running: bool,
+    ) -> Result<v1::StopSweepResponse> {
         self.write(|client| {
             let mut sweeps = client.sweeps();
-            let (project, run, stage) = (client.project, target.run.clone(), target.rest.clone());
-            let request = v1::StopSweepRequest { project, run, stage, now };
+            let request = v1::StopSweepRequest {
+                project: client.project,
+                run: target.run.clone(),
+                stage: target.rest.clone(),
+                now: cancel_running,
+            };
             async move { sweeps.stop_sweep(request).await }
         })
         .await

@@ -3,14 +3,32 @@
 use std::time::Duration;
 
 use runyard_errors::{CliErrorKind, ExitOutcome};
+use runyard_fake_coordinator::{FakeCoordinator, FakeScript};
 use runyard_output::PrinterOptions;
 use runyard_transport::retry::not_executed;
 use runyard_transport::task;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, Status};
 
-use super::fake::{FakeCoordinator, FakeScript};
 use super::*;
+
+fn client_of(fake: &FakeCoordinator) -> Client {
+    Client::over(fake.channel.clone(), None, "default")
+}
+
+/// Serves `fake` over TLS, and returns settings whose first address refuses connections.
+async fn tls_connection(fake: &FakeCoordinator, token: &UserToken) -> ConnectionConfig {
+    let (address, ca) = fake.serve_over_tls().await;
+    ConnectionConfig {
+        addresses: vec!["127.0.0.1:1".into(), address],
+        ca: vec![ca],
+        token: Some(token.clone()),
+        origin: "a test".into(),
+        context: None,
+        is_dev: false,
+        is_stopped: false,
+    }
+}
 
 fn run(name: &str, state: &str) -> v1::Run {
     v1::Run { name: name.into(), state: state.into(), ..Default::default() }
@@ -27,7 +45,7 @@ async fn retried_submission_keeps_its_idempotency_key() {
     let script = FakeScript { submit_failures: failures.into(), ..FakeScript::default() };
     let fake = FakeCoordinator::start(script).await;
     let request = v1::SubmitRequest { idempotency_key: new_key(), ..Default::default() };
-    let answer = fake.client.submit(request.clone()).await.expect("third time lucky");
+    let answer = client_of(&fake).submit(request.clone()).await.expect("third time lucky");
     assert_eq!(answer.run, "d-1");
     let submissions = fake.script().submissions.clone();
     assert_eq!(submissions.len(), 3);
@@ -48,7 +66,7 @@ async fn f17_retries_of_a_write_share_one_idempotency_key() {
     })
     .await;
     for _ in 0..2 {
-        fake.client.write(submit).await.expect("answered");
+        client_of(&fake).write(submit).await.expect("answered");
     }
     let keys = fake.script().keys.clone();
     assert_eq!(keys.len(), 3);
@@ -64,7 +82,7 @@ async fn non_idempotent_request_is_retried_only_if_not_executed() {
     })
     .await;
     let failed =
-        retry_if_not_executed(|| submit(fake.client.clone())).await.expect_err("it may be done");
+        retry_if_not_executed(|| submit(client_of(&fake))).await.expect_err("it may be done");
     assert!(failed.message().contains("was lost"), "{failed}");
     assert_eq!(fake.script().submissions.len(), 2);
 }
@@ -74,7 +92,8 @@ async fn rejected_request_is_not_retried() {
     let refused = Status::new(Code::InvalidArgument, "stage `train` asks for 8 GPUs");
     let script = FakeScript { submit_failures: [refused].into(), ..FakeScript::default() };
     let fake = FakeCoordinator::start(script).await;
-    let error = fake.client.submit(v1::SubmitRequest::default()).await.expect_err("is refused");
+    let error =
+        client_of(&fake).submit(v1::SubmitRequest::default()).await.expect_err("is refused");
     assert_eq!(error.kind, CliErrorKind::Usage);
     assert!(error.message().contains("8 GPUs"));
     assert_eq!(fake.script().submissions.len(), 1);
@@ -84,7 +103,7 @@ async fn rejected_request_is_not_retried() {
 async fn bearer_token_is_sent_with_request() {
     let fake = FakeCoordinator::start(FakeScript::default()).await;
     let token = UserToken::generate();
-    let client = Client::over(fake.client.channel.clone(), Some(&token), "default");
+    let client = Client::over(fake.channel.clone(), Some(&token), "default");
     client.submit(v1::SubmitRequest::default()).await.expect("works");
     assert_eq!(fake.script().authorization, [format!("Bearer {}", token.expose())]);
 }
@@ -98,7 +117,8 @@ async fn log_stream_resumes_after_disconnect() {
     ];
     let fake =
         FakeCoordinator::start(FakeScript { logs: logs.into(), ..FakeScript::default() }).await;
-    let mut log = fake.client.logs(v1::LogsRequest { target: "d-1".into(), ..Default::default() });
+    let mut log =
+        client_of(&fake).logs(v1::LogsRequest { target: "d-1".into(), ..Default::default() });
     let mut text = String::new();
     while let Some(record) = log.next().await.expect("survives breaks") {
         text.push_str(&String::from_utf8_lossy(&record.data));
@@ -111,7 +131,7 @@ async fn log_permission_error_is_not_retried() {
     let logs = [vec![Err(Status::permission_denied("needs the role viewer"))]];
     let fake =
         FakeCoordinator::start(FakeScript { logs: logs.into(), ..FakeScript::default() }).await;
-    let mut log = fake.client.logs(v1::LogsRequest::default());
+    let mut log = client_of(&fake).logs(v1::LogsRequest::default());
     assert_eq!(log.next().await.expect_err("is refused").kind, CliErrorKind::Auth);
 }
 
@@ -122,7 +142,7 @@ async fn follow_yields_run_states_and_log_then_ends() {
     let script = FakeScript { states: states.into(), logs: logs.into(), ..FakeScript::default() };
     let fake = FakeCoordinator::start(script).await;
     let (mut seen, mut text) = (Vec::new(), String::new());
-    let mut follow = fake.client.follow("d-1");
+    let mut follow = client_of(&fake).follow("d-1");
     while let Some(happening) = follow.next().await {
         match happening.expect("no error") {
             RunUpdate::Run(run) => seen.push(run.state),
@@ -142,7 +162,7 @@ async fn follow_reports_wait_reason_for_queued_run() {
     let why = v1::WhyResponse { task: "d-1/t".into(), ..Default::default() };
     let script = FakeScript { states: [queued].into(), why: Some(why), ..FakeScript::default() };
     let fake = FakeCoordinator::start(script).await;
-    let mut follow = fake.client.follow_state("d-1");
+    let mut follow = client_of(&fake).follow_state("d-1");
     let told = async {
         loop {
             if let RunUpdate::Waits(why) = follow.next().await.expect("more").expect("no error") {
@@ -162,13 +182,13 @@ async fn wait_timeout_is_pending_and_run_states_map_to_exit_codes() {
     })
     .await;
     let limit = Some(Duration::from_millis(200));
-    let error = fake.client.wait("d-1", limit).await.expect_err("is not over");
+    let error = client_of(&fake).wait("d-1", limit).await.expect_err("is not over");
     assert_eq!(error.kind, CliErrorKind::Pending);
     for (state, code) in
         [("succeeded", 0), ("failed", 1), ("error", 1), ("cancelled", 2), ("running", 8)]
     {
         assert_eq!(
-            fake.client.run_exit_outcome(&run("d-1", state)).await.expect("known"),
+            client_of(&fake).run_exit_outcome(&run("d-1", state)).await.expect("known"),
             ExitOutcome(code)
         );
     }
@@ -202,9 +222,11 @@ async fn run_target_resolves_names_last_alias_and_uid_prefixes() {
         listed("d-2", "01KBBBBBBBBBBBBBBBBBBBBBB2", 20),
         listed("d-1", "01KBBCCCCCCCCCCCCCCCCCCCC1", 10),
     ];
-    let fake = FakeCoordinator::start(FakeScript { listed: runs, ..FakeScript::default() }).await;
-    let key =
-        |text: &'static str| async { fake.client.target(text).await.map(|target| target.key()) };
+    let fake =
+        FakeCoordinator::start(FakeScript { listed_runs: runs, ..FakeScript::default() }).await;
+    let key = |text: &'static str| async {
+        client_of(&fake).target(text).await.map(|target| target.key())
+    };
     assert_eq!(key("d-9/train[3].2").await.expect("is a name"), "d-9/train[3].2");
     assert_eq!(key("@last/train").await.expect("there is one"), "d-3/train");
     assert_eq!(key("01kbbc").await.expect("is unique, on the second page"), "d-1");
@@ -212,7 +234,7 @@ async fn run_target_resolves_names_last_alias_and_uid_prefixes() {
     assert!(several.kind == CliErrorKind::Usage && several.render().contains("d-2, d-1"));
     assert_eq!(key("01KZ").await.expect_err("is none").kind, CliErrorKind::NotFound);
     assert_eq!(key("no run").await.expect_err("is none").kind, CliErrorKind::Usage);
-    let (_, two) = fake.client.list(true, 2).await.expect("lists");
+    let (_, two) = client_of(&fake).list(true, 2).await.expect("lists");
     assert_eq!(two.len(), 2);
 }
 
@@ -231,7 +253,7 @@ async fn refused_connection_is_unreachable_error() {
 #[tokio::test]
 async fn client_waits_for_single_local_coordinator_to_restart() {
     let fake = FakeCoordinator::start(FakeScript::default()).await;
-    let connection = fake.serve_over_tls(&UserToken::generate()).await;
+    let connection = tls_connection(&fake, &UserToken::generate()).await;
     let served = connection.addresses[1].clone();
     // No other test binds a port on this address.
     let free = TcpListener::bind("127.0.0.9:0").await.expect("binds");
@@ -257,7 +279,7 @@ async fn client_waits_for_single_local_coordinator_to_restart() {
 async fn client_trusts_only_cluster_ca_and_tries_all_addresses() {
     let fake = FakeCoordinator::start(FakeScript::default()).await;
     let token = UserToken::generate();
-    let connection = fake.serve_over_tls(&token).await;
+    let connection = tls_connection(&fake, &token).await;
     let client = Client::connect(&connection, "default").await.expect("the second address answers");
     client.submit(v1::SubmitRequest::default()).await.expect("works");
     assert_eq!(fake.script().authorization, [format!("Bearer {}", token.expose())]);

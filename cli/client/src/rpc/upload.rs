@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt as _};
-use runyard_blobs::{Downloader, PublishedTree, RelPath, RemoteStore, TransferError, Uploader};
+use runyard_blobs::{
+    Downloader, PublishedTree, RelPath, RemoteStore, TransferError, TransferProgress, Uploader,
+};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
-use runyard_output::Progress;
+use runyard_output::{ByteProgress, Progress};
 use runyard_proto::PROGRAMS_PROJECT;
 use runyard_types::{Digest, ProjectName};
 use tonic::metadata::MetadataMap;
@@ -16,7 +18,7 @@ use super::Client;
 use crate::paths::CliPaths;
 
 /// The number of chunks that are requested at once when a tree is read into memory.
-const READS_AT_ONCE: usize = 8;
+const CONCURRENT_READS: usize = 8;
 
 /// A tree that has been uploaded to the blob store.
 #[derive(Debug, Clone)]
@@ -49,12 +51,14 @@ impl Client {
         progress: &Progress,
     ) -> Result<UploadedTree> {
         let folder = whole(folder)?;
-        let uploader = self.uploader("uploading", "code", &folder, "code", paths, progress)?;
-        let sent = uploader.1.snapshot_code(&folder).await;
-        uploader.0.finish();
-        let published = sent.map_err(|error| {
+        let (bar, uploader) =
+            self.uploader("uploading", "code", &folder, "code", paths, progress)?;
+        let upload_result = uploader.snapshot_code(&folder).await;
+        bar.finish();
+        let published = upload_result.map_err(|error| {
             transfer(error, &format!("failed to upload the code in `{}`", folder.display()))
         })?;
+
         for skipped in &published.skipped {
             progress.line(&format!(
                 "excluded from the code snapshot: {} ({})",
@@ -74,17 +78,19 @@ impl Client {
         progress: &Progress,
     ) -> Result<UploadedTree> {
         let folder = whole(folder)?;
-        let named = named(&folder, path)?;
-        if let Ok(real) = fs_err::canonicalize(&named)
-            && real != named
+        let input_path = named(&folder, path)?;
+        if let Ok(link_target) = fs_err::canonicalize(&input_path)
+            && link_target != input_path
         {
-            progress.line(&format!("● file:{path} is a symlink to {}", real.display()));
+            progress.line(&format!("● file:{path} is a symlink to {}", link_target.display()));
         }
-        let uploader = self.uploader("uploading", "input", &folder, path, paths, progress)?;
-        let sent = uploader.1.publish_user_path(&named).await;
-        uploader.0.finish();
-        let published =
-            sent.map_err(|error| transfer(error, &format!("failed to upload `file:{path}`")))?;
+
+        let (bar, uploader) =
+            self.uploader("uploading", "input", &folder, path, paths, progress)?;
+        let upload_result = uploader.publish_user_path(&input_path).await;
+        bar.finish();
+        let published = upload_result
+            .map_err(|error| transfer(error, &format!("failed to upload `file:{path}`")))?;
         Ok(published.into())
     }
 
@@ -98,70 +104,79 @@ impl Client {
         let client = Self { project: PROGRAMS_PROJECT.to_owned(), ..self.clone() };
         let file = fs_err::canonicalize(file)
             .context(CliErrorKind::NotFound, || format!("file `{}` not found", file.display()))?;
-        let uploader = client.uploader("uploading", "program", &file, "", paths, progress)?;
-        let sent = uploader.1.publish_user_path(&file).await;
-        uploader.0.finish();
-        let published = sent
+
+        let (bar, uploader) =
+            client.uploader("uploading", "program", &file, "", paths, progress)?;
+        let upload_result = uploader.publish_user_path(&file).await;
+        bar.finish();
+        let published = upload_result
             .map_err(|error| transfer(error, &format!("failed to upload `{}`", file.display())))?;
         Ok(published.into())
     }
 
-    /// Downloads a tree into the directory `place`, which appears only once it is complete.
+    /// Downloads a tree into the directory `destination`, which appears only once it is complete.
     pub async fn fetch_tree(
         &self,
         root: &str,
-        place: &Path,
+        destination: &Path,
         replace: bool,
         progress: &Progress,
     ) -> Result<()> {
         let root = parse_root(root)?;
-        let name = place.file_name().unwrap_or_default().to_string_lossy();
-        let part = place.with_file_name(format!(".{name}.{}.part", std::process::id()));
+        let name = destination.file_name().unwrap_or_default().to_string_lossy();
+        let partial_dir =
+            destination.with_file_name(format!(".{name}.{}.part", std::process::id()));
+
         let bar = progress.bytes("downloading");
-        let told = bar.clone();
-        let downloader = Downloader::new(self.remote()?)
-            .with_progress(Arc::new(move |now| told.set(now.bytes, now.bytes_total)));
-        let fetched = downloader.fetch(root, &part).await;
+        let downloader = Downloader::new(self.remote()?).with_progress(bar_updater(&bar));
+        let fetched = downloader.fetch(root, &partial_dir).await;
         bar.finish();
-        let put = match fetched {
-            Ok(_) => move_download_into_place(&part, place, replace),
+
+        let result = match fetched {
+            Ok(_) => move_download_into_place(&partial_dir, destination, replace),
             Err(error) => {
-                Err(transfer(error, &format!("failed to download `{}`", place.display())))
+                Err(transfer(error, &format!("failed to download `{}`", destination.display())))
             }
         };
-        if put.is_err() {
+        if result.is_err() {
             // Remove the partial download. If that fails too, the original error is the more useful
             // one.
-            let _ = fs_err::remove_dir_all(&part);
+            let _ = fs_err::remove_dir_all(&partial_dir);
         }
-        put
+        result
     }
 
-    /// Reads a tree into memory, as pairs of path and contents. `what` names it in errors.
+    /// Reads a tree into memory, as pairs of path and contents. `description` names it in errors.
     ///
     /// # Errors
     /// Fails before it downloads any file if the tree is larger than `bytes_max`.
     pub async fn read_tree(
         &self,
         root: &str,
-        what: &str,
+        description: &str,
         bytes_max: u64,
     ) -> Result<Vec<(String, Vec<u8>)>> {
-        let (remote, tried) = (&self.remote()?, format!("failed to download {what}"));
-        let failed = |error| transfer(error, &tried);
-        let tree = Downloader::new(remote.clone()).tree(parse_root(root)?).await.map_err(failed)?;
+        let remote = &self.remote()?;
+        let failure_message = format!("failed to download {description}");
+        let to_cli_error = |error| transfer(error, &failure_message);
+        let tree =
+            Downloader::new(remote.clone()).tree(parse_root(root)?).await.map_err(to_cli_error)?;
         if tree.bytes() > bytes_max {
             let limit = runyard_output::bytes(bytes_max);
-            return Err(CliError::failed(format!("{tried}: at most {limit} are read into memory"))
-                .help("`runyard artifacts get` downloads to a directory"));
+            return Err(CliError::failed(format!(
+                "{failure_message}: at most {limit} are read into memory"
+            ))
+            .help("`runyard artifacts get` downloads to a directory"));
         }
+
         let mut files = Vec::new();
         for file in &tree.files {
             let ids: Vec<Digest> = file.chunks.iter().map(|chunk| chunk.id).collect();
             let chunks = stream::iter(ids).map(|id| async move { remote.get_blob(&id).await });
-            let (mut chunks, mut contents) = (chunks.buffered(READS_AT_ONCE), Vec::new());
+            let mut chunks = chunks.buffered(CONCURRENT_READS);
+            let mut contents = Vec::new();
             while let Some(chunk) = chunks.next().await {
-                contents.extend_from_slice(&chunk.map_err(failed)?);
+                contents.extend_from_slice(&chunk.map_err(to_cli_error)?);
             }
             files.push((file.path.to_string(), contents));
         }
@@ -170,18 +185,17 @@ impl Client {
 
     pub(super) fn uploader(
         &self,
-        doing: &'static str,
+        progress_label: &'static str,
         kind: &str,
         folder: &Path,
-        what: &str,
+        input_name: &str,
         paths: &CliPaths,
         progress: &Progress,
-    ) -> Result<(runyard_output::ByteProgress, Uploader)> {
-        let bar = progress.bytes(doing);
-        let told = bar.clone();
+    ) -> Result<(ByteProgress, Uploader)> {
+        let bar = progress.bytes(progress_label);
         let uploader = Uploader::new(self.remote()?)
-            .with_stat_cache(stat_cache_file(paths, kind, folder, what))
-            .with_progress(Arc::new(move |now| told.set(now.bytes, now.bytes_total)));
+            .with_stat_cache(stat_cache_file(paths, kind, folder, input_name))
+            .with_progress(bar_updater(&bar));
         Ok((bar, uploader))
     }
 
@@ -194,9 +208,20 @@ impl Client {
     }
 }
 
+/// Returns a callback that shows a transfer's progress on `bar`.
+pub(super) fn bar_updater(bar: &ByteProgress) -> Arc<dyn Fn(TransferProgress) + Send + Sync> {
+    let bar = bar.clone();
+    Arc::new(move |progress| bar.set(progress.bytes, progress.bytes_total))
+}
+
 /// Each directory and input has its own stat cache, which records the files already read.
-pub(super) fn stat_cache_file(paths: &CliPaths, kind: &str, folder: &Path, what: &str) -> PathBuf {
-    let key = Digest::of(format!("{kind}\0{}\0{what}", folder.display()).as_bytes());
+pub(super) fn stat_cache_file(
+    paths: &CliPaths,
+    kind: &str,
+    folder: &Path,
+    input_name: &str,
+) -> PathBuf {
+    let key = Digest::of(format!("{kind}\0{}\0{input_name}", folder.display()).as_bytes());
     paths.cache.join("stat").join(key.short())
 }
 
@@ -209,36 +234,39 @@ pub(super) fn whole(folder: &Path) -> Result<PathBuf> {
 /// Returns the path of a `file:` input. Rejects a symlink that leads out of `folder` and may have
 /// been committed to git.
 pub(super) fn named(folder: &Path, path: &str) -> Result<PathBuf> {
-    let within = RelPath::parse(path).context(CliErrorKind::Usage, || {
+    let relative_path = RelPath::parse(path).context(CliErrorKind::Usage, || {
         format!("`file:{path}` is not a valid path inside the pipeline file's directory")
     })?;
-    let place = folder.join(within.as_str());
+    let input_path = folder.join(relative_path.as_str());
+
     // Cloning a repository must not let its symlinks upload arbitrary files from the user's host.
-    if let Ok(real) = fs_err::canonicalize(&place)
-        && !real.starts_with(folder)
-        && let Some(whose) = committed(folder, within.as_str())
+    if let Ok(link_target) = fs_err::canonicalize(&input_path)
+        && !link_target.starts_with(folder)
+        && let Some(reason) = tracked_symlink_reason(folder, relative_path.as_str())
     {
-        let error = format!("`file:{path}` is a symlink to {}, and {whose}", real.display());
+        let error =
+            format!("`file:{path}` is a symlink to {}, and {reason}", link_target.display());
         let help =
             "if the symlink is intended, untrack it with `git rm --cached`, which keeps it on disk";
         return Err(CliError::new(CliErrorKind::Usage, error).help(help));
     }
-    Ok(place)
+    Ok(input_path)
 }
 
 /// Returns why a symlink in `path` may have come from a git repository, or `None` if all its
 /// symlinks were created locally.
-fn committed(folder: &Path, path: &str) -> Option<&'static str> {
-    let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
-    let links = ends.map(|end| folder.join(&path[..end])).filter(|part| part.is_symlink());
+fn tracked_symlink_reason(folder: &Path, path: &str) -> Option<&'static str> {
+    let ends = path.match_indices('/').map(|(slash, _)| slash).chain([path.len()]);
+    let links = ends.map(|end| folder.join(&path[..end])).filter(|prefix| prefix.is_symlink());
     links.into_iter().find_map(|link| {
         // Run git in the link's directory, which may belong to a nested repository.
         let (parent, name) = (link.parent()?, link.file_name()?);
-        parent.ancestors().find(|above| above.join(".git").exists())?;
+        parent.ancestors().find(|ancestor| ancestor.join(".git").exists())?;
+
         let mut git = std::process::Command::new("git");
         git.arg("--literal-pathspecs").arg("-C").arg(parent);
         git.args(["ls-files", "--error-unmatch", "--"]).arg(name);
-        match git.output().ok().and_then(|said| said.status.code()) {
+        match git.output().ok().and_then(|output| output.status.code()) {
             Some(0) => Some("the symlink is tracked by git"),
             Some(1) => None,
             _ => Some("`git ls-files` could not determine whether the symlink is tracked by git"),
@@ -246,23 +274,26 @@ fn committed(folder: &Path, path: &str) -> Option<&'static str> {
     })
 }
 
-fn move_download_into_place(part: &Path, place: &Path, replace: bool) -> Result<()> {
-    if let Ok(there) = place.symlink_metadata() {
+fn move_download_into_place(partial_dir: &Path, destination: &Path, replace: bool) -> Result<()> {
+    if let Ok(existing) = destination.symlink_metadata() {
         if !replace {
-            let error = format!("`{}` already exists", place.display());
+            let error = format!("`{}` already exists", destination.display());
             return Err(
                 CliError::new(CliErrorKind::Conflict, error).help("use --force to overwrite it")
             );
         }
-        let removed = match there.is_dir() {
-            true => fs_err::remove_dir_all(place),
-            false => fs_err::remove_file(place),
+        let removed = if existing.is_dir() {
+            fs_err::remove_dir_all(destination)
+        } else {
+            fs_err::remove_file(destination)
         };
-        removed
-            .context(CliErrorKind::Failed, || format!("failed to replace `{}`", place.display()))?;
+        removed.context(CliErrorKind::Failed, || {
+            format!("failed to replace `{}`", destination.display())
+        })?;
     }
-    fs_err::rename(part, place).context(CliErrorKind::Failed, || {
-        format!("failed to move the download to `{}`", place.display())
+
+    fs_err::rename(partial_dir, destination).context(CliErrorKind::Failed, || {
+        format!("failed to move the download to `{}`", destination.display())
     })
 }
 
@@ -273,19 +304,19 @@ pub(super) fn parse_root(root: &str) -> Result<Digest> {
 }
 
 /// Converts a transfer error into a `CliError`.
-pub(super) fn transfer(error: TransferError, tried: &str) -> CliError {
+pub(super) fn transfer(error: TransferError, failure_message: &str) -> CliError {
     match error {
         TransferError::Remote { source, .. } => {
             let error = CliError::from(source);
-            let told = format!("{tried}: {}", error.message());
-            error.with_message(told)
+            let message = format!("{failure_message}: {}", error.message());
+            error.with_message(message)
         }
         TransferError::File(_) | TransferError::Tree(_) => {
             let help = "use `mount:` for data that is symlinked from elsewhere, or .runyardignore to exclude files \
                  from the code snapshot";
-            CliError::usage(tried).because(error).help(help)
+            CliError::usage(failure_message).because(error).help(help)
         }
-        other => CliError::failed(tried).because(other),
+        other => CliError::failed(failure_message).because(other),
     }
 }
 

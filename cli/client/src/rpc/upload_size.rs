@@ -16,9 +16,10 @@ use crate::paths::CliPaths;
 pub fn source_size<'p>(folder: &Path, inputs: impl IntoIterator<Item = &'p String>) -> Result<u64> {
     let folder = whole(folder)?;
     let code = scan_code(&folder, ScanLimits::default()).map_err(|error| {
-        let tried = format!("failed to read the code in `{}`", folder.display());
-        transfer(TransferError::File(error), &tried)
+        let failure_message = format!("failed to read the code in `{}`", folder.display());
+        transfer(TransferError::File(error), &failure_message)
     })?;
+
     let mut bytes = code.bytes();
     for path in inputs {
         let input =
@@ -56,9 +57,9 @@ impl Client {
         progress: &Progress,
     ) -> Result<MeasuredTree> {
         let folder = whole(folder)?;
-        let named = named(&folder, path)?;
+        let input_path = named(&folder, path)?;
         let (bar, uploader) = self.uploader("reading", "input", &folder, path, paths, progress)?;
-        let measured = uploader.measure_user_path(&named).await;
+        let measured = uploader.measure_user_path(&input_path).await;
         bar.finish();
         measured.map_err(|error| transfer(error, &format!("failed to read `file:{path}`")))
     }

@@ -10,7 +10,7 @@ use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, bytes, count};
 
 use super::Client;
-use super::upload::{parse_root, stat_cache_file, transfer};
+use super::upload::{bar_updater, parse_root, stat_cache_file, transfer};
 use crate::paths::CliPaths;
 
 /// The kind of the stat caches that uploads and downloads of a directory share.
@@ -36,30 +36,32 @@ impl Client {
         paths: &CliPaths,
         progress: &Progress,
     ) -> Result<(PublishedTree, ExcludedEntries)> {
-        let failed = |error: TransferError| data_transfer_error(error, "no version was added");
-        let scan = || tokio::task::block_in_place(scan).map_err(|error| failed(error.into()));
+        let to_cli_error =
+            |error: TransferError| data_transfer_error(error, "no version was added");
+        let scan = || tokio::task::block_in_place(scan).map_err(|error| to_cli_error(error.into()));
         let listing = Arc::new(scan()?);
+
         let bar = progress.bytes("uploading");
-        let told = bar.clone();
         let mut uploader = runyard_blobs::Uploader::new(self.remote()?)
             .rejecting_changes()
-            .with_progress(Arc::new(move |now| told.set(now.bytes, now.bytes_total)));
+            .with_progress(bar_updater(&bar));
         if let Some(path) = path {
             let files = count(listing.files.len() as u64, "file");
             progress.line(&format!("● reading {files}, {}", bytes(listing.bytes())));
             uploader = uploader.with_stat_cache(paths.data_stat_cache(path));
         }
+
         let published = uploader.publish(listing.clone()).await;
         bar.finish();
-        let published = published.map_err(failed)?;
-        listing.check_unchanged(&scan()?).map_err(|error| failed(error.into()))?;
+        let published = published.map_err(to_cli_error)?;
+        listing.check_unchanged(&scan()?).map_err(|error| to_cli_error(error.into()))?;
         Ok((published, listing.excluded.clone()))
     }
 
     /// Fetches the listing of a tree.
     pub async fn tree_listing(&self, root: &str) -> Result<Tree> {
-        let listed = Downloader::new(self.remote()?).tree(parse_root(root)?).await;
-        listed.map_err(|error| data_transfer_error(error, "failed to list the version's files"))
+        let listing = Downloader::new(self.remote()?).tree(parse_root(root)?).await;
+        listing.map_err(|error| data_transfer_error(error, "failed to list the version's files"))
     }
 
     /// Writes `files` below the empty directory `dest`.
@@ -74,6 +76,7 @@ impl Client {
             let parent = |path: &RelPath| path.split().map(|(parent, _)| parent);
             dirs.extend(std::iter::successors(parent(&file.path), parent));
         }
+
         self.download(progress, "failed to download the files", async |downloader| {
             downloader.fetch_files(files, dirs.into_iter().collect(), dest).await.map(drop)
         })
@@ -81,22 +84,26 @@ impl Client {
     }
 
     /// Downloads what `checkout` needs into its staging directory, and returns the number of bytes
-    /// that were not there yet. `tried` starts the message of an error.
+    /// that were not there yet. `failure_message` starts the message of an error.
     ///
     /// # Panics
     /// Panics outside a multi-threaded runtime.
     pub async fn stage_checkout(
         &self,
         checkout: &Checkout,
-        tried: &str,
+        failure_message: &str,
         progress: &Progress,
     ) -> Result<u64> {
-        self.download(progress, tried, async |downloader| {
+        self.download(progress, failure_message, async |downloader| {
             let pending = tokio::task::block_in_place(|| checkout.prepare())?;
-            let (staging, mut bytes) = (checkout.staging_path(), 0);
-            for (file, present) in pending.partial {
-                downloader.resume_file(file, present, &staging).await?;
-                bytes += file.chunks[present..].iter().map(|it| u64::from(it.len)).sum::<u64>();
+            let staging = checkout.staging_path();
+            let mut bytes = 0;
+            for (file, present_chunks) in pending.partial {
+                downloader.resume_file(file, present_chunks, &staging).await?;
+                bytes += file.chunks[present_chunks..]
+                    .iter()
+                    .map(|chunk| u64::from(chunk.len))
+                    .sum::<u64>();
             }
             Ok(bytes + downloader.fetch_files(&pending.whole, Vec::new(), &staging).await?.bytes)
         })
@@ -106,22 +113,21 @@ impl Client {
     async fn download<T>(
         &self,
         progress: &Progress,
-        tried: &str,
+        failure_message: &str,
         work: impl AsyncFnOnce(Downloader) -> Result<T, TransferError>,
     ) -> Result<T> {
         let bar = progress.bytes("downloading");
-        let told = bar.clone();
-        let downloader = Downloader::new(self.remote()?)
-            .with_progress(Arc::new(move |now| told.set(now.bytes, now.bytes_total)));
-        let done = work(downloader).await;
+        let downloader = Downloader::new(self.remote()?).with_progress(bar_updater(&bar));
+        let result = work(downloader).await;
         bar.finish();
-        done.map_err(|error| data_transfer_error(error, tried))
+        result.map_err(|error| data_transfer_error(error, failure_message))
     }
 }
 
-/// Converts an error of a version's upload or download. `tried` starts its message.
-pub fn data_transfer_error(error: TransferError, tried: &str) -> CliError {
+/// Converts an error of a version's upload or download. `failure_message` starts its message.
+pub fn data_transfer_error(error: TransferError, failure_message: &str) -> CliError {
     use CliErrorKind::{Conflict, Failed, Usage};
+
     let (kind, help) = match &error {
         TransferError::File(FileError::Changed { .. }) | TransferError::Growing(_) => (
             Conflict,
@@ -151,11 +157,11 @@ pub fn data_transfer_error(error: TransferError, tried: &str) -> CliError {
             FileError::Kind { .. } | FileError::BadLink { .. } | FileError::HardLink(_),
         ) => (Usage, "replace it with a copy, or leave it out with --exclude"),
         TransferError::File(_) | TransferError::Tree(_) => {
-            return CliError::usage(tried).because(error);
+            return CliError::usage(failure_message).because(error);
         }
-        _ => return transfer(error, tried),
+        _ => return transfer(error, failure_message),
     };
-    CliError::new(kind, tried).because(error).help(help)
+    CliError::new(kind, failure_message).because(error).help(help)
 }
 
 #[cfg(test)]

@@ -120,7 +120,7 @@ impl FailureLogTail {
 
 #[cfg(test)]
 mod tests {
-    use runyard_client::fake::{FakeCoordinator, FakeScript};
+    use runyard_fake_coordinator::{FakeCoordinator, FakeScript};
 
     use super::*;
 
@@ -146,8 +146,8 @@ mod tests {
         let at = lines.len() as u64;
         let mut script = FakeScript::default();
         script.logs.push_back(vec![record(0, &lines), record(at, "\u{1b}[31mred\u{1b}[0m")]);
-        let fake = FakeCoordinator::start(script).await;
-        let ends = collect(&fake.client, &run(&["succeeded", "failed"])).await;
+        let client = Client::over(FakeCoordinator::start(script).await.channel, None, "default");
+        let ends = collect(&client, &run(&["succeeded", "failed"])).await;
         let [end] = ends.as_slice() else { panic!("{ends:?}") };
         assert_eq!(end.task, "digits-1/failed");
         assert_eq!(end.text.lines().count(), 10, "{end:?}");
@@ -158,11 +158,11 @@ mod tests {
     async fn a_deploy_stage_shows_the_log_of_its_servers() {
         let mut script = FakeScript::default();
         script.logs.push_back(vec![record(0, "no module named torch\n")]);
-        let fake = FakeCoordinator::start(script).await;
+        let client = Client::over(FakeCoordinator::start(script).await.channel, None, "default");
         let mut run = run(&["failed"]);
         run.stages[0].kind = "deploy".into();
         run.stages[0].tasks[0].attempts.clear();
-        let ends = collect(&fake.client, &run).await;
+        let ends = collect(&client, &run).await;
         assert_eq!(ends.len(), 1, "{ends:?}");
         assert_eq!(ends[0].text, "no module named torch");
     }
@@ -171,8 +171,8 @@ mod tests {
     async fn a_log_that_cannot_be_read_is_left_out() {
         let mut script = FakeScript::default();
         script.logs.push_back(vec![Err(tonic::Status::not_found("gone"))]);
-        let fake = FakeCoordinator::start(script).await;
-        assert!(collect(&fake.client, &run(&["error"])).await.is_empty());
+        let client = Client::over(FakeCoordinator::start(script).await.channel, None, "default");
+        assert!(collect(&client, &run(&["error"])).await.is_empty());
     }
 
     #[test]

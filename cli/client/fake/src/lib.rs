@@ -1,4 +1,6 @@
 //! A fake coordinator for tests, with scripted responses and injected failures.
+//!
+//! It is a crate rather than a feature of the client, so that tests reuse the build of the product.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -8,19 +10,17 @@ use futures::{Stream, StreamExt, stream};
 use runyard_proto::v1::runs_server::{Runs, RunsServer};
 use runyard_proto::v1::*;
 use runyard_transport::ca::Ca;
-use runyard_transport::token::UserToken;
 use runyard_transport::{Audience, listen, task};
+use rustls::pki_types::CertificateDer;
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
-
-use super::Client;
-use crate::connection::ConnectionConfig;
 
 /// The fake's scripted responses and the requests it has received.
 #[derive(Debug, Default)]
 pub struct FakeScript {
     /// Successive states of the single run, one per response. The last one repeats.
     pub states: VecDeque<Run>,
-    pub listed: Vec<Run>,
+    pub listed_runs: Vec<Run>,
     /// The items of each successive log stream: records, optionally followed by an error.
     pub logs: VecDeque<Vec<Result<LogRecord, Status>>>,
     pub submissions: Vec<SubmitRequest>,
@@ -29,15 +29,15 @@ pub struct FakeScript {
     pub authorization: Vec<String>,
     /// Idempotency keys received with submissions.
     pub keys: Vec<String>,
-    pub lists: Vec<ListRunsRequest>,
+    pub list_requests: Vec<ListRunsRequest>,
     /// The response to `Why`. If `None`, the RPC is unimplemented.
     pub why: Option<WhyResponse>,
 }
 
-/// A running fake coordinator and a client connected to it.
+/// A running fake coordinator and a channel to it.
 #[derive(Debug)]
 pub struct FakeCoordinator {
-    pub client: Client,
+    pub channel: Channel,
     script: Arc<Mutex<FakeScript>>,
 }
 
@@ -48,24 +48,27 @@ impl FakeCoordinator {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let address = listener.local_addr().expect("is bound");
         let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
+
         let service = RunsServer::new(FakeService(script.clone()));
         task::spawn(
             "fake",
             tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming),
         );
+
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"));
         let channel = endpoint.expect("a URL").connect_lazy();
-        Self { client: Client::over(channel, None, "default"), script }
+        Self { channel, script }
     }
 
-    /// Also serves the script over TLS, like a real coordinator. Returns the settings to connect
-    /// with.
-    pub async fn serve_over_tls(&self, token: &UserToken) -> ConnectionConfig {
+    /// Also serves the script over TLS, like a real coordinator. Returns the address and the CA.
+    pub async fn serve_over_tls(&self) -> (String, CertificateDer<'static>) {
         let now = std::time::SystemTime::now();
         let ca = Ca::create("test", now).expect("a CA");
         let identity = ca.issue_server(&["localhost".into()], now).expect("an identity");
-        let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-        let listener = listen(any, Audience::UsersAndAgents, &identity).await.expect("listens");
+
+        let any_port = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+        let listener =
+            listen(any_port, Audience::UsersAndAgents, &identity).await.expect("listens");
         let address = listener.local_addr().to_string();
         let service = RunsServer::new(FakeService(self.script.clone()));
         let incoming = listener;
@@ -73,15 +76,8 @@ impl FakeCoordinator {
             "fake-tls",
             tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming),
         );
-        ConnectionConfig {
-            addresses: vec!["127.0.0.1:1".into(), address],
-            ca: vec![ca.certificate().clone()],
-            token: Some(token.clone()),
-            origin: "a test".into(),
-            context: None,
-            is_dev: false,
-            is_stopped: false,
-        }
+
+        (address, ca.certificate().clone())
     }
 
     pub fn script(&self) -> MutexGuard<'_, FakeScript> {
@@ -99,7 +95,7 @@ impl FakeService {
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-fn unused<T>() -> Result<Response<T>, Status> {
+fn unimplemented_rpc<T>() -> Result<Response<T>, Status> {
     Err(Status::unimplemented("not implemented by the fake coordinator"))
 }
 
@@ -116,6 +112,7 @@ impl Runs for FakeService {
         if let Some(value) = request.metadata().get("runyard-key") {
             script.keys.push(value.to_str().unwrap_or_default().to_owned());
         }
+
         script.submissions.push(request.into_inner());
         match script.submit_failures.pop_front() {
             Some(status) => Err(status),
@@ -144,19 +141,20 @@ impl Runs for FakeService {
     ) -> Result<Response<ListRunsResponse>, Status> {
         let request = request.into_inner();
         let mut script = self.script();
-        let from: usize = request.page_token.parse().unwrap_or(0);
+        let page_start: usize = request.page_token.parse().unwrap_or(0);
         // Use small pages so that tests exercise pagination.
         let items: Vec<Run> = script
-            .listed
+            .listed_runs
             .iter()
-            .skip(from)
+            .skip(page_start)
             .take((request.limit as usize).min(2))
             .cloned()
             .collect();
-        let next = from + items.len();
-        let more = next < script.listed.len();
-        let next_page_token = if more { next.to_string() } else { String::new() };
-        script.lists.push(request);
+
+        let page_end = page_start + items.len();
+        let has_more = page_end < script.listed_runs.len();
+        let next_page_token = if has_more { page_end.to_string() } else { String::new() };
+        script.list_requests.push(request);
         Ok(Response::new(ListRunsResponse { index: 7, items, next_page_token }))
     }
 
@@ -183,36 +181,36 @@ impl Runs for FakeService {
     }
 
     async fn plan(&self, _: Request<SubmitRequest>) -> Result<Response<PlanResponse>, Status> {
-        unused()
+        unimplemented_rpc()
     }
     async fn cancel(&self, _: Request<CancelRequest>) -> Result<Response<CancelResponse>, Status> {
-        unused()
+        unimplemented_rpc()
     }
     async fn retry(&self, _: Request<RetryRequest>) -> Result<Response<RetryResponse>, Status> {
-        unused()
+        unimplemented_rpc()
     }
     async fn decide_stage(
         &self,
         _: Request<DecideStageRequest>,
     ) -> Result<Response<StageApproval>, Status> {
-        unused()
+        unimplemented_rpc()
     }
     async fn delete(&self, _: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
-        unused()
+        unimplemented_rpc()
     }
     async fn why(&self, _: Request<WhyRequest>) -> Result<Response<WhyResponse>, Status> {
-        self.script().why.clone().map_or_else(unused, |why| Ok(Response::new(why)))
+        self.script().why.clone().map_or_else(unimplemented_rpc, |why| Ok(Response::new(why)))
     }
     async fn lineage(
         &self,
         _: Request<LineageRequest>,
     ) -> Result<Response<LineageResponse>, Status> {
-        unused()
+        unimplemented_rpc()
     }
     async fn metrics(
         &self,
         _: Request<MetricsRequest>,
     ) -> Result<Response<MetricsResponse>, Status> {
-        unused()
+        unimplemented_rpc()
     }
 }
