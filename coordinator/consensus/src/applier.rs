@@ -20,10 +20,10 @@ pub(crate) struct Applier<S> {
     published: u64,
     term: u64,
     members: Members,
-    entries_since: u64,
-    bytes_since: u64,
+    entries_since_snapshot: u64,
+    bytes_since_snapshot: u64,
     /// The entry and byte counters at the last capture, restored if that snapshot is not saved.
-    captured: (u64, u64),
+    counters_at_capture: (u64, u64),
     /// Size of the newest snapshot.
     snapshot_bytes: u64,
     /// Reads waiting for an index to be applied, as (index, read ID).
@@ -35,7 +35,7 @@ pub(crate) struct CapturedSnapshot {
     index: u64,
     term: u64,
     members: Members,
-    serialise: SnapshotSerializer,
+    serializer: SnapshotSerializer,
 }
 
 impl CapturedSnapshot {
@@ -46,36 +46,37 @@ impl CapturedSnapshot {
         disk: &dyn Disk,
         dir: &Path,
     ) -> Result<Option<SnapshotMeta>, FatalError> {
-        let bytes = (self.serialise)();
-        let mark = SnapshotMeta::of(self.index, self.term, self.members, &bytes);
-        match snapshot::save(disk, dir, &mark, &bytes) {
-            Ok(()) => Ok(Some(mark)),
+        let bytes = (self.serializer)();
+        let meta = SnapshotMeta::for_state(self.index, self.term, self.members, &bytes);
+
+        match snapshot::save(disk, dir, &meta, &bytes) {
+            Ok(()) => Ok(Some(meta)),
             // The WAL still holds the entries that the snapshot would have covered, and the caller
             // retries.
             Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
                 tracing::warn!(index = self.index, "failed to save snapshot: disk is full");
                 Ok(None)
             }
-            Err(error) => Err(FatalError::new("saving", &dir.join(mark.file_name()), error)),
+            Err(error) => Err(FatalError::new("saving", &dir.join(meta.file_name()), error)),
         }
     }
 }
 
 impl<S: StateMachine> Applier<S> {
-    /// Creates an applier for `machine`, whose state must be that at `boot.applied`. Replayed
-    /// entries count towards the next snapshot, so a server that restarts often still takes
-    /// snapshots.
-    pub(crate) fn new(machine: S, boot: &InitialState) -> Self {
+    /// Creates an applier for `machine`, whose state must be that at `initial_state.applied`.
+    /// Replayed entries count towards the next snapshot, so a server that restarts often still
+    /// takes snapshots.
+    pub(crate) fn new(machine: S, initial_state: &InitialState) -> Self {
         Self {
             machine,
-            applied: boot.applied,
+            applied: initial_state.applied,
             published: 0,
-            term: boot.applied_term,
-            members: boot.members.clone(),
-            entries_since: 0,
-            bytes_since: 0,
-            captured: (0, 0),
-            snapshot_bytes: boot.snapshot.as_ref().map_or(0, |mark| mark.bytes),
+            term: initial_state.applied_term,
+            members: initial_state.members.clone(),
+            entries_since_snapshot: 0,
+            bytes_since_snapshot: 0,
+            counters_at_capture: (0, 0),
+            snapshot_bytes: initial_state.snapshot.as_ref().map_or(0, |meta| meta.bytes),
             reads: BTreeSet::new(),
         }
     }
@@ -92,18 +93,23 @@ impl<S: StateMachine> Applier<S> {
     /// proposed the command.
     pub(crate) fn apply(
         &mut self,
-        what: ApplyItem,
+        item: ApplyItem,
         disk: &dyn Disk,
         dir: &Path,
     ) -> Result<Option<(u64, S::Reply)>, FatalError> {
-        match what {
+        match item {
             ApplyItem::Entry { index, term, proposal, body } => {
                 if let EntryPayload::Command(data) = &body {
-                    let stop = |why| FatalError::CannotApply { index, dir: dir.to_owned(), why };
-                    self.machine.admit(index, data).map_err(stop)?;
+                    let cannot_apply = |reason| FatalError::CannotApply {
+                        index,
+                        dir: dir.to_owned(),
+                        why: reason,
+                    };
+                    self.machine.admit(index, data).map_err(cannot_apply)?;
                 }
+
                 (self.applied, self.term) = (index, term);
-                self.entries_since += 1;
+                self.entries_since_snapshot += 1;
                 match body {
                     EntryPayload::Nothing => Ok(None),
                     EntryPayload::Members(members) => {
@@ -111,23 +117,25 @@ impl<S: StateMachine> Applier<S> {
                         Ok(None)
                     }
                     EntryPayload::Command(data) => {
-                        self.bytes_since += data.len() as u64;
+                        self.bytes_since_snapshot += data.len() as u64;
                         let reply = self.machine.apply(index, &data);
                         Ok(proposal.map(|id| (id, reply)))
                     }
                 }
             }
-            ApplyItem::Restore(mark) => {
-                let file = dir.join(mark.file_name());
-                let broken =
-                    |what: String| FatalError::Broken(format!("{}: {what}", file.display()));
-                let bytes = snapshot::load(disk, dir, &mark).map_err(|e| broken(e.to_string()))?;
-                self.machine.restore(&bytes).map_err(|e| broken(e.to_string()))?;
-                (self.applied, self.term) = (mark.index, mark.term);
-                self.members = mark.members;
-                self.snapshot_bytes = mark.bytes;
-                (self.entries_since, self.bytes_since) = (0, 0);
-                self.captured = (0, 0);
+            ApplyItem::Restore(meta) => {
+                let file = dir.join(meta.file_name());
+                let restore_error =
+                    |reason: String| FatalError::Broken(format!("{}: {reason}", file.display()));
+                let bytes =
+                    snapshot::load(disk, dir, &meta).map_err(|e| restore_error(e.to_string()))?;
+                self.machine.restore(&bytes).map_err(|e| restore_error(e.to_string()))?;
+
+                (self.applied, self.term) = (meta.index, meta.term);
+                self.members = meta.members;
+                self.snapshot_bytes = meta.bytes;
+                (self.entries_since_snapshot, self.bytes_since_snapshot) = (0, 0);
+                self.counters_at_capture = (0, 0);
                 Ok(None)
             }
         }
@@ -140,8 +148,11 @@ impl<S: StateMachine> Applier<S> {
             self.published = self.applied;
             self.machine.publish(self.applied);
         }
+
         let mut served = Vec::new();
-        while let Some((index, id)) = self.reads.first().copied().filter(|r| r.0 <= self.applied) {
+        while let Some(&(index, id)) = self.reads.first()
+            && index <= self.applied
+        {
             self.reads.remove(&(index, id));
             served.push(id);
         }
@@ -149,47 +160,48 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Registers a read that waits for `index`. The next [`publish`](Self::publish) may serve it.
-    pub(crate) fn wait(&mut self, index: u64, id: u64) {
+    pub(crate) fn register_read(&mut self, index: u64, id: u64) {
         self.reads.insert((index, id));
     }
 
     pub(crate) fn snapshot_due(&self, config: &RaftConfig) -> bool {
-        let (least, most) = config.snapshot_every_bytes;
-        self.entries_since >= config.snapshot_every_entries
-            || self.bytes_since >= self.snapshot_bytes.clamp(least, most)
+        let (min_bytes, max_bytes) = config.snapshot_every_bytes;
+        self.entries_since_snapshot >= config.snapshot_every_entries
+            || self.bytes_since_snapshot >= self.snapshot_bytes.clamp(min_bytes, max_bytes)
     }
 
     /// Records the size of a newly saved snapshot.
-    pub(crate) fn saved(&mut self, bytes: u64) {
+    pub(crate) fn record_snapshot_size(&mut self, bytes: u64) {
         self.snapshot_bytes = bytes;
     }
 
     /// Restores the counters after the last capture could not be saved.
     pub(crate) fn record_snapshot_save_failure(&mut self) {
-        let (entries, bytes) = std::mem::take(&mut self.captured);
-        self.entries_since += entries;
-        self.bytes_since += bytes;
+        let (entries, bytes) = std::mem::take(&mut self.counters_at_capture);
+        self.entries_since_snapshot += entries;
+        self.bytes_since_snapshot += bytes;
     }
 
     /// Lets the next capture proceed even without new entries, because the last snapshot is
     /// corrupt.
     pub(crate) fn record_snapshot_corruption(&mut self) {
-        self.entries_since = self.entries_since.max(1);
+        self.entries_since_snapshot = self.entries_since_snapshot.max(1);
     }
 
     /// Captures the state for a snapshot. Returns `None` if nothing was applied since the last
     /// capture.
     pub(crate) fn capture(&mut self) -> Option<CapturedSnapshot> {
-        if self.entries_since == 0 {
+        if self.entries_since_snapshot == 0 {
             return None;
         }
-        self.captured = (self.entries_since, self.bytes_since);
-        (self.entries_since, self.bytes_since) = (0, 0);
+
+        self.counters_at_capture = (self.entries_since_snapshot, self.bytes_since_snapshot);
+        (self.entries_since_snapshot, self.bytes_since_snapshot) = (0, 0);
         Some(CapturedSnapshot {
             index: self.applied,
             term: self.term,
             members: self.members.clone(),
-            serialise: self.machine.snapshot(),
+            serializer: self.machine.snapshot(),
         })
     }
 }
@@ -227,7 +239,7 @@ mod tests {
         let mut config = RaftConfig::new(dir.clone(), ClusterId(1), PeerId(1));
         config.snapshot_every_bytes = (1_000, 5_000);
         for (snapshot, due) in [(0, 1_000), (400, 1_000), (3_000, 3_000), (90_000, 5_000)] {
-            let boot = InitialState {
+            let initial_state = InitialState {
                 term: 1,
                 vote: 0,
                 commit: 0,
@@ -237,8 +249,8 @@ mod tests {
                 entries: Vec::new(),
                 snapshot: None,
             };
-            let mut applier = Applier::new(NoopMachine, &boot);
-            applier.saved(snapshot);
+            let mut applier = Applier::new(NoopMachine, &initial_state);
+            applier.record_snapshot_size(snapshot);
             let mut bytes = 0;
             while !applier.snapshot_due(&config) {
                 bytes += 100;

@@ -16,7 +16,6 @@ use crate::{
         segment,
     },
     members::Members,
-    recovery,
     snapshot::{self, SnapshotMeta},
 };
 
@@ -41,17 +40,17 @@ pub struct BootstrapConfig {
 /// # Errors
 ///
 /// Fails if the directory is not empty, or on an I/O error.
-pub fn init(dir: &Path, disk: &dyn Disk, founding: &BootstrapConfig) -> Result<(), StartError> {
-    if !founding.voters.contains(&founding.peer) {
-        let why = format!("peer {} is not one of the initial voters", founding.peer);
-        return Err(StartError::Config { name: "voters", why });
+pub fn init(dir: &Path, disk: &dyn Disk, config: &BootstrapConfig) -> Result<(), StartError> {
+    if !config.voters.contains(&config.peer) {
+        let reason = format!("peer {} is not one of the initial voters", config.peer);
+        return Err(StartError::Config { name: "voters", why: reason });
     }
-    make(dir, disk, founding, None)
+    create_data_dir(dir, disk, config, None)
 }
 
 /// Initializes the data directory of a peer that joins an existing cluster.
 ///
-/// `founding` is the cluster's bootstrap configuration, except that its `peer` is the new peer,
+/// `config` is the cluster's bootstrap configuration, except that its `peer` is the new peer,
 /// which must not be an initial voter. The peer has no data until a leader adds it as a member and
 /// replicates the log to it.
 ///
@@ -61,60 +60,93 @@ pub fn init(dir: &Path, disk: &dyn Disk, founding: &BootstrapConfig) -> Result<(
 pub fn init_joining(
     dir: &Path,
     disk: &dyn Disk,
-    founding: &BootstrapConfig,
+    config: &BootstrapConfig,
 ) -> Result<(), StartError> {
-    if founding.voters.is_empty() || founding.voters.contains(&founding.peer) {
-        let why =
-            format!("peer {} cannot join a cluster of which it is an initial voter", founding.peer);
-        return Err(StartError::Config { name: "voters", why });
+    if config.voters.is_empty() || config.voters.contains(&config.peer) {
+        let reason =
+            format!("peer {} cannot join a cluster of which it is an initial voter", config.peer);
+        return Err(StartError::Config { name: "voters", why: reason });
     }
-    make(dir, disk, founding, None)
+    create_data_dir(dir, disk, config, None)
 }
 
 /// Creates the data directory and its WAL. If `state` is given, the log starts from that snapshot
 /// instead of an empty state.
-pub(crate) fn make(
+pub(crate) fn create_data_dir(
     dir: &Path,
     disk: &dyn Disk,
-    founding: &BootstrapConfig,
+    config: &BootstrapConfig,
     state: Option<&[u8]>,
 ) -> Result<(), StartError> {
-    config::check_segment(founding.segment_bytes)?;
-    if founding.peer.0 == 0 {
-        let why = "0 is not a valid peer ID".to_owned();
-        return Err(StartError::Config { name: "peer", why });
+    config::check_segment(config.segment_bytes)?;
+    if config.peer.0 == 0 {
+        let reason = "0 is not a valid peer ID".to_owned();
+        return Err(StartError::Config { name: "peer", why: reason });
     }
-    let io = |what| move |source| StartError::Io { what, path: dir.to_owned(), source };
-    disk.create_dir(dir).map_err(io("making"))?;
+
+    let io_error =
+        |operation| move |source| StartError::Io { what: operation, path: dir.to_owned(), source };
+    disk.create_dir(dir).map_err(io_error("making"))?;
     let _lock = lock(disk, dir)?;
+
     // An interrupted init may leave the lock, the reserve segment, temporary files and the initial
     // snapshot. Without a WAL, that snapshot is an orphan.
-    let unfinished = |name: &str| {
+    let is_leftover = |name: &str| {
         name == "lock"
             || name.ends_with(".tmp")
             || dir.join(name) == segment::reserve_path(dir)
             || matches!(snapshot::parse_name(name), Some((true, _)))
     };
-    let names = disk.list(dir).map_err(io("listing"))?;
-    if let Some(found) = names.into_iter().find(|name| !unfinished(name)) {
-        return Err(StartError::NotEmpty { dir: dir.to_owned(), found });
+    let names = disk.list(dir).map_err(io_error("listing"))?;
+    if let Some(name) = names.into_iter().find(|name| !is_leftover(name)) {
+        return Err(StartError::NotEmpty { dir: dir.to_owned(), found: name });
     }
-    let mut voters: Vec<u64> = founding.voters.iter().map(|peer| peer.0).collect();
+
+    let mut voters: Vec<u64> = config.voters.iter().map(|peer| peer.0).collect();
     voters.sort_unstable();
     voters.dedup();
     let members = Members::with_only_voters(voters);
+
     let mut items = vec![WalItem::Genesis(members.clone())];
     match state {
         Some(state) => {
-            items.extend(recovery::begin(disk, dir, founding.generation, members, state)?)
+            items.extend(begin_generation(disk, dir, config.generation, members, state)?)
         }
         None => items.extend([
-            WalItem::Generation(founding.generation),
+            WalItem::Generation(config.generation),
             WalItem::Vote { term: GENESIS_TERM, vote: 0 },
             WalItem::Commit(GENESIS_INDEX),
         ]),
     }
-    log::create(disk, dir, founding.group, founding.peer, founding.segment_bytes, &items)
+    log::create(disk, dir, config.group, config.peer, config.segment_bytes, &items)
+}
+
+/// Saves `state` as a snapshot and returns the WAL items that start `generation`, which is also the
+/// snapshot's term and index. The caller writes them in one record, so that the switch is atomic.
+pub(crate) fn begin_generation(
+    disk: &dyn Disk,
+    dir: &Path,
+    generation: u64,
+    members: Members,
+    state: &[u8],
+) -> Result<[WalItem; 4], StartError> {
+    // Mark the snapshot as received, so that the log restarts after it.
+    let meta = SnapshotMeta {
+        received: true,
+        ..SnapshotMeta::for_state(generation, generation, members, state)
+    };
+    snapshot::save(disk, dir, &meta, state).map_err(|source| StartError::Io {
+        what: "saving",
+        path: dir.join(meta.file_name()),
+        source,
+    })?;
+
+    Ok([
+        WalItem::Generation(generation),
+        WalItem::Vote { term: generation, vote: 0 },
+        WalItem::Commit(generation),
+        WalItem::Snapshot(meta),
+    ])
 }
 
 /// Removes the WAL of a peer that was initialized but never started, so that the directory can be
@@ -129,14 +161,15 @@ pub fn discard_unstarted(dir: &Path, disk: &dyn Disk) -> Result<(), StartError> 
     if !is_unstarted() {
         return Ok(());
     }
+
     let _lock = lock(disk, dir)?;
     // Check again: the peer may have started before the lock was acquired.
     if is_unstarted() {
-        let io = |source| StartError::Io { what: "clearing", path: dir.to_owned(), source };
+        let io_error = |source| StartError::Io { what: "clearing", path: dir.to_owned(), source };
         for sequence in log::open::sequences(disk, dir)? {
-            disk.remove(&dir.join(segment::file_name(sequence))).map_err(io)?;
+            disk.remove(&dir.join(segment::file_name(sequence))).map_err(io_error)?;
         }
-        disk.sync_dir(dir).map_err(io)?;
+        disk.sync_dir(dir).map_err(io_error)?;
     }
     Ok(())
 }
@@ -154,16 +187,17 @@ pub fn identity(dir: &Path, disk: &dyn Disk) -> Result<PeerIdentity, StartError>
         // The first record of each segment repeats all the fields needed here, but the newest
         // segment may still be empty.
         if !items.is_empty() {
-            let mut head = WalMetadata::default();
-            items.iter().for_each(|item| head.note(item));
+            let mut metadata = WalMetadata::default();
+            items.iter().for_each(|item| metadata.apply(item));
             return Ok(PeerIdentity {
                 group: header.group,
                 peer: header.peer,
-                generation: head.generation,
-                incarnation: head.incarnation,
+                generation: metadata.generation,
+                incarnation: metadata.incarnation,
             });
         }
     }
+
     Err(StartError::Empty { dir: dir.to_owned() })
 }
 
@@ -171,7 +205,7 @@ pub fn identity(dir: &Path, disk: &dyn Disk) -> Result<PeerIdentity, StartError>
 pub(crate) struct LoadedPeer {
     pub(crate) identity: PeerIdentity,
     pub(crate) log: WalWriter,
-    pub(crate) boot: InitialState,
+    pub(crate) initial_state: InitialState,
     /// The snapshot to restore the state machine from, if any.
     pub(crate) snapshot: Option<(SnapshotMeta, Vec<u8>)>,
     /// Anomalies repaired during startup. They are logged as errors and reported in the status.
@@ -181,44 +215,49 @@ pub(crate) struct LoadedPeer {
 
 /// Opens the data directory. Loads the newest usable snapshot recorded in the WAL and the entries
 /// after it.
-pub(crate) fn find(config: &RaftConfig, disk: &Arc<dyn Disk>) -> Result<LoadedPeer, StartError> {
+pub(crate) fn load_peer(
+    config: &RaftConfig,
+    disk: &Arc<dyn Disk>,
+) -> Result<LoadedPeer, StartError> {
     config.check()?;
     let dir = &config.dir;
     if log::open::sequences(disk.as_ref(), dir)?.is_empty() {
         return Err(StartError::Empty { dir: dir.clone() });
     }
+
     let lock = lock(disk.as_ref(), dir)?;
     let OpenedLog { writer: mut log, recovered, mut notes } =
         log::open(disk, dir, config.segment_bytes)?;
     check_identity(config, &log)?;
-    let head = &recovered.head;
+    let metadata = &recovered.metadata;
     check_log(dir, &log, &recovered)?;
     check_snapshots(disk.as_ref(), dir, &recovered)?;
-    let chosen = choose(disk.as_ref(), dir, &recovered, &mut notes)?;
-    let boot = boot(&recovered, chosen.as_ref().map(|(mark, _)| mark));
+
+    let selected = select_snapshot(disk.as_ref(), dir, &recovered, &mut notes)?;
+    let initial_state = initial_state(&recovered, selected.as_ref().map(|(meta, _)| meta));
 
     // A corrupt snapshot must not count as one of the two that determine where the WAL is
     // compacted.
-    log.head.snapshots.retain(|mark| chosen.as_ref().is_some_and(|(c, _)| mark.index <= c.index));
-    tidy(disk.as_ref(), dir, &recovered.head.snapshots).map_err(|source| StartError::Io {
-        what: "tidying",
-        path: dir.clone(),
-        source,
-    })?;
+    log.metadata
+        .snapshots
+        .retain(|meta| selected.as_ref().is_some_and(|(newest, _)| meta.index <= newest.index));
+    remove_leftovers(disk.as_ref(), dir, &recovered.metadata.snapshots)
+        .map_err(|source| StartError::Io { what: "tidying", path: dir.clone(), source })?;
     log.ensure_reserve()?;
+
     let identity = PeerIdentity {
         group: log.group,
         peer: log.peer,
-        generation: config.generation.unwrap_or(head.generation),
-        incarnation: head.incarnation + 1,
+        generation: config.generation.unwrap_or(metadata.generation),
+        incarnation: metadata.incarnation + 1,
     };
-    let started = [
+    let startup_items = [
         WalItem::Started { incarnation: identity.incarnation },
         WalItem::Generation(identity.generation),
     ];
-    log.append(&started).map_err(|error| match error {
+    log.append(&startup_items).map_err(|error| match error {
         AppendError::Fatal(fatal) => StartError::Fatal(fatal),
-        AppendError::NoRoom { .. } => StartError::Io {
+        AppendError::NoSpace { .. } => StartError::Io {
             what: "writing the WAL in",
             path: dir.clone(),
             source: io::Error::new(
@@ -228,10 +267,11 @@ pub(crate) fn find(config: &RaftConfig, disk: &Arc<dyn Disk>) -> Result<LoadedPe
         },
     })?;
     log.ensure_reserve()?;
+
     for note in &notes {
         tracing::error!(dir = %dir.display(), "{note}");
     }
-    Ok(LoadedPeer { identity, log, boot, snapshot: chosen, notes, lock })
+    Ok(LoadedPeer { identity, log, initial_state, snapshot: selected, notes, lock })
 }
 
 fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DirLock>, StartError> {
@@ -251,40 +291,49 @@ fn check_identity(config: &RaftConfig, log: &WalWriter) -> Result<(), StartError
             peer: config.peer,
         });
     }
+
     match config.generation {
         Some(_) if planted(Bug::GenerationForgotten) => Ok(()),
-        Some(asked) if asked < log.head.generation => Err(StartError::OldGeneration {
-            dir: config.dir.clone(),
-            found: log.head.generation,
-            asked,
-        }),
+        Some(configured) if configured < log.metadata.generation => {
+            Err(StartError::OldGeneration {
+                dir: config.dir.clone(),
+                found: log.metadata.generation,
+                asked: configured,
+            })
+        }
         _ => Ok(()),
     }
 }
 
 /// Checks that the recovered WAL is consistent as a whole.
 fn check_log(dir: &Path, log: &WalWriter, recovered: &RecoveredWal) -> Result<(), StartError> {
-    let head = &recovered.head;
+    let metadata = &recovered.metadata;
     let file = dir.join(segment::file_name(log.segments.back().map_or(1, |last| last.sequence)));
-    let wrong = |what: String| Err(StartError::corrupt(&file, log.at as usize, what));
-    if head.genesis.is_none() {
-        return wrong("the WAL does not record the cluster's initial voters".into());
+    let corrupt =
+        |reason: String| Err(StartError::corrupt(&file, log.write_offset as usize, reason));
+
+    if metadata.genesis.is_none() {
+        return corrupt("the WAL does not record the cluster's initial voters".into());
     }
-    if let Some(last) = recovered.entries.last().filter(|last| last.term > head.term) {
-        return wrong(format!(
+    if let Some(last) = recovered.entries.last().filter(|last| last.term > metadata.term) {
+        return corrupt(format!(
             "entry {} has term {}, which is later than the WAL's current term",
             last.index, last.term
         ));
     }
-    let last = recovered.last_index();
-    if head.commit > last {
-        let what = format!("the WAL ends at entry {last}, but the commit index is {}", head.commit);
-        return Err(StartError::LostAcknowledged { file, what });
+
+    let last_index = recovered.last_index();
+    if metadata.commit > last_index {
+        let reason = format!(
+            "the WAL ends at entry {last_index}, but the commit index is {}",
+            metadata.commit
+        );
+        return Err(StartError::LostAcknowledged { file, what: reason });
     }
-    if let Some(mark) = head.snapshots.iter().find(|mark| mark.index > head.commit) {
-        return wrong(format!(
+    if let Some(meta) = metadata.snapshots.iter().find(|meta| meta.index > metadata.commit) {
+        return corrupt(format!(
             "the WAL records a snapshot at index {}, which is not committed",
-            mark.index
+            meta.index
         ));
     }
     Ok(())
@@ -303,11 +352,14 @@ fn check_snapshots(
         path: dir.to_owned(),
         source,
     })?;
-    let last = recovered.last_index();
-    match files.into_iter().find(|(_, received, index)| !received && *index > last) {
+
+    let last_index = recovered.last_index();
+    match files.into_iter().find(|(_, received, index)| !received && *index > last_index) {
         Some((file, _, index)) => Err(StartError::LostAcknowledged {
             file,
-            what: format!("the snapshot covers entries up to {index}, but the WAL ends at {last}"),
+            what: format!(
+                "the snapshot covers entries up to {index}, but the WAL ends at {last_index}"
+            ),
         }),
         None => Ok(()),
     }
@@ -316,34 +368,38 @@ fn check_snapshots(
 type SelectedSnapshot = Option<(SnapshotMeta, Vec<u8>)>;
 
 /// Selects the newest snapshot that is intact and that the WAL continues without a gap.
-fn choose(
+fn select_snapshot(
     disk: &dyn Disk,
     dir: &Path,
     recovered: &RecoveredWal,
     notes: &mut Vec<String>,
 ) -> Result<SelectedSnapshot, StartError> {
-    let mut rotten: Option<StartError> = None;
-    for mark in recovered.head.snapshots.iter().rev() {
-        let file = dir.join(mark.file_name());
-        let (offset, what) = match snapshot::load(disk, dir, mark) {
-            Ok(bytes) if recovered.has_all_entries_after(mark.index) => {
-                return Ok(Some((mark.clone(), bytes)));
+    let mut first_error: Option<StartError> = None;
+    for meta in recovered.metadata.snapshots.iter().rev() {
+        let file = dir.join(meta.file_name());
+        let (offset, reason) = match snapshot::load(disk, dir, meta) {
+            Ok(bytes) if recovered.has_all_entries_after(meta.index) => {
+                return Ok(Some((meta.clone(), bytes)));
             }
             Ok(_) => (0, "the WAL is missing entries after the snapshot".to_owned()),
-            Err(snapshot::SnapshotLoadError::Newer(found)) => {
-                return Err(StartError::NewerFormat { file, found, known: 1 });
+            Err(snapshot::SnapshotLoadError::Newer(version)) => {
+                return Err(StartError::NewerFormat { file, found: version, known: 1 });
             }
-            Err(snapshot::SnapshotLoadError::Damaged { offset, what }) => (offset, what.to_owned()),
+            Err(snapshot::SnapshotLoadError::Damaged { offset, reason }) => {
+                (offset, reason.to_owned())
+            }
             Err(error @ snapshot::SnapshotLoadError::Io(_)) => (0, error.to_string()),
         };
+
         notes.push(format!(
-            "snapshot {} is corrupt at byte {offset} ({what}); using an older snapshot and the WAL instead; \
+            "snapshot {} is corrupt at byte {offset} ({reason}); using an older snapshot and the WAL instead; \
              check this disk",
             file.display(),
         ));
-        rotten.get_or_insert(StartError::Corrupt { file, offset, what });
+        first_error.get_or_insert(StartError::Corrupt { file, offset, what: reason });
     }
-    match rotten {
+
+    match first_error {
         // The WAL has never been compacted, so it holds every entry since bootstrap.
         _ if recovered.has_all_entries_after(GENESIS_INDEX) => Ok(None),
         Some(error) => Err(error),
@@ -354,28 +410,38 @@ fn choose(
     }
 }
 
-fn boot(recovered: &RecoveredWal, snapshot: Option<&SnapshotMeta>) -> InitialState {
-    let head = &recovered.head;
+fn initial_state(recovered: &RecoveredWal, snapshot: Option<&SnapshotMeta>) -> InitialState {
+    let metadata = &recovered.metadata;
     let (applied, applied_term, members) = match snapshot {
-        Some(mark) => (mark.index, mark.term, mark.members.clone()),
-        None => (GENESIS_INDEX, GENESIS_TERM, head.genesis.clone().unwrap_or_default()),
+        Some(meta) => (meta.index, meta.term, meta.members.clone()),
+        None => (GENESIS_INDEX, GENESIS_TERM, metadata.genesis.clone().unwrap_or_default()),
     };
     let entries = recovered.entries.iter().filter(|entry| entry.index > applied).cloned().collect();
-    let snapshot = snapshot.cloned();
-    let (term, vote, commit) = (head.term, head.vote, head.commit);
-    InitialState { term, vote, commit, applied, applied_term, members, entries, snapshot }
+
+    InitialState {
+        term: metadata.term,
+        vote: metadata.vote,
+        commit: metadata.commit,
+        applied,
+        applied_term,
+        members,
+        entries,
+        snapshot: snapshot.cloned(),
+    }
 }
 
 /// Removes files left by interrupted operations. Corrupt snapshots are kept for inspection.
-fn tidy(disk: &dyn Disk, dir: &Path, named: &[SnapshotMeta]) -> io::Result<()> {
-    let newest = named.last().map_or(0, |mark| mark.index);
+fn remove_leftovers(disk: &dyn Disk, dir: &Path, recorded: &[SnapshotMeta]) -> io::Result<()> {
+    let newest_index = recorded.last().map_or(0, |meta| meta.index);
     // Keep partial downloads that can still be resumed.
-    let is_awaited =
-        |name: &str| snapshot::partial_snapshot_index(name).is_some_and(|index| index > newest);
+    let is_resumable = |name: &str| {
+        snapshot::partial_snapshot_index(name).is_some_and(|index| index > newest_index)
+    };
     let names = disk.list(dir)?;
-    for name in names.iter().filter(|name| name.ends_with(".tmp") && !is_awaited(name)) {
+    for name in names.iter().filter(|name| name.ends_with(".tmp") && !is_resumable(name)) {
         disk.remove(&dir.join(name))?;
     }
-    snapshot::prune(disk, dir, named, snapshot::PruneMode::Unnamed)?;
+
+    snapshot::prune(disk, dir, recorded, snapshot::PruneMode::Unrecorded)?;
     disk.sync_dir(dir)
 }

@@ -30,7 +30,7 @@ pub trait RaftTransport: Send + Sync + 'static {
     /// Sends or drops a message. If the message [offers a
     /// snapshot](OutboundMessage::names_snapshot) and the recipient does not fetch it, the
     /// transport must call `RaftInputSender::report_snapshot_delivery`.
-    fn send(&self, envelope: OutboundMessage);
+    fn send(&self, message: OutboundMessage);
 
     /// Starts downloading a snapshot from `from` in the background.
     fn fetch(&self, from: PeerId, download: SnapshotDownload);
@@ -80,10 +80,10 @@ pub struct RaftConfig {
 
 impl RaftConfig {
     /// Returns the production defaults.
-    pub fn new(dir: PathBuf, group: ClusterId, peer: PeerId) -> Self {
+    pub fn new(dir: PathBuf, cluster_id: ClusterId, peer: PeerId) -> Self {
         Self {
             dir,
-            group,
+            group: cluster_id,
             peer,
             generation: None,
             segment_bytes: 8 << 20,
@@ -100,52 +100,57 @@ impl RaftConfig {
         }
     }
 
-    pub(crate) fn core(&self, incarnation: u64) -> CoreConfig {
+    pub(crate) fn core_config(&self, incarnation: u64) -> CoreConfig {
         let max_uncommitted_bytes = (self.max_proposals_bytes as u64).max(1 << 20);
         let core = CoreConfig::new(self.peer, incarnation);
         CoreConfig { max_entry_bytes: self.max_entry_bytes, max_uncommitted_bytes, ..core }
     }
 
     pub(crate) fn check(&self) -> Result<(), StartError> {
-        let wrong = |name, why: String| Err(StartError::Config { name, why });
+        let invalid = |name, reason: String| Err(StartError::Config { name, why: reason });
         if self.peer.0 == 0 {
-            return wrong("peer", "0 is not a valid peer ID".into());
+            return invalid("peer", "0 is not a valid peer ID".into());
         }
+
         check_segment(self.segment_bytes)?;
-        let largest = entry_max(self.segment_bytes);
-        if self.max_entry_bytes as u64 > largest {
-            return wrong(
+        let entry_limit = entry_max(self.segment_bytes);
+        if self.max_entry_bytes as u64 > entry_limit {
+            return invalid(
                 "max_entry_bytes",
                 format!(
-                    "{} bytes do not fit in a segment of {} bytes (the maximum is {largest})",
+                    "{} bytes do not fit in a segment of {} bytes (the maximum is {entry_limit})",
                     self.max_entry_bytes, self.segment_bytes,
                 ),
             );
         }
-        let (least, most) = self.snapshot_every_bytes;
-        if least > most {
-            return wrong(
+
+        let (min_bytes, max_bytes) = self.snapshot_every_bytes;
+        if min_bytes > max_bytes {
+            return invalid(
                 "snapshot_every_bytes",
-                format!("the minimum {least} exceeds the maximum {most}"),
+                format!("the minimum {min_bytes} exceeds the maximum {max_bytes}"),
             );
         }
+
         if self.max_proposals == 0 || self.tick.is_zero() || self.snapshot_every_entries == 0 {
-            return wrong("max_proposals, tick, snapshot_every_entries", "must not be 0".into());
+            return invalid("max_proposals, tick, snapshot_every_entries", "must not be 0".into());
         }
         Ok(())
     }
 }
 
 /// Minimum segment size: enough for the initial metadata record and a few small entries.
-const SEGMENT_MIN: u64 = 32 << 10;
-const SEGMENT_MAX: u64 = 1 << 30;
+const SEGMENT_BYTES_MIN: u64 = 32 << 10;
+const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
 pub(crate) fn check_segment(bytes: u64) -> Result<(), StartError> {
-    if (SEGMENT_MIN..=SEGMENT_MAX).contains(&bytes) && bytes.is_multiple_of(4096) {
+    if (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&bytes) && bytes.is_multiple_of(4096) {
         return Ok(());
     }
-    let why = format!("{bytes} is not a multiple of 4096 between {SEGMENT_MIN} and {SEGMENT_MAX}");
-    Err(StartError::Config { name: "segment_bytes", why })
+    let reason = format!(
+        "{bytes} is not a multiple of 4096 between {SEGMENT_BYTES_MIN} and {SEGMENT_BYTES_MAX}"
+    );
+    Err(StartError::Config { name: "segment_bytes", why: reason })
 }
 
 fn abort(fatal: &FatalError) {
@@ -155,6 +160,7 @@ fn abort(fatal: &FatalError) {
         chain = format!("{chain}: {error}");
         cause = error.source();
     }
+
     tracing::error!(error = %chain, "fatal consensus error; aborting");
     // Logging may no longer work at this point, so also print the error to stderr.
     eprintln!("runyard: {chain}");

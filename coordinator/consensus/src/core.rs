@@ -3,8 +3,6 @@
 
 mod commit_notify;
 mod elections;
-#[cfg(test)]
-mod fuzz_tests;
 mod inbound;
 mod io;
 mod logger;
@@ -15,6 +13,8 @@ mod reads;
 mod ready;
 mod replicated_prefix;
 mod tail;
+#[cfg(test)]
+mod tests;
 mod validation;
 
 use std::{collections::VecDeque, sync::Arc};
@@ -43,15 +43,15 @@ pub struct RaftCore {
     config: CoreConfig,
     elections: ElectionTimer,
     probes: ProbeThrottle,
-    told: CommitNotifier,
+    commit_notifier: CommitNotifier,
     proposals: ProposalTracker,
     reads: ReadIndexQueue,
     members: Arc<Members>,
     membership: MembershipTracker,
     /// Sequence number of the last write issued.
-    written: u64,
+    last_write: u64,
     /// Sequence number of the last durable write.
-    synced: u64,
+    last_synced_write: u64,
     /// `Ready` batches whose writes are not yet durable, with the messages that must wait for them.
     unsynced: VecDeque<UnsyncedWrite>,
     /// Bytes held by `unsynced`.
@@ -64,30 +64,32 @@ pub struct RaftCore {
     /// The (term, vote) last issued to the WAL.
     vote_written: (u64, u64),
     /// A snapshot offered by a leader and currently being downloaded.
-    offered: Option<(SnapshotMeta, Message)>,
+    pending_offer: Option<(SnapshotMeta, Message)>,
     /// Number of messages rejected as protocol violations.
-    refused: u64,
+    rejected_messages: u64,
     /// Ticks since startup.
     ticks: u64,
     /// Term and tick of this peer's last leadership transfer.
-    handed_over: (u64, u64),
+    last_transfer: (u64, u64),
     /// Target of the last leadership transfer. The next attempt prefers another peer, because this
     /// one may be abstaining.
-    handed_over_to: u64,
+    last_transfer_target: u64,
     /// Deadline, in ticks, for finding an active peer to transfer leadership to.
-    hand_over_until: u64,
+    transfer_deadline: u64,
     /// The requested target of the leadership transfer, if any.
     successor: Option<u64>,
     /// Whether this peer leaves leadership to other voters when there are any.
-    abstains: bool,
+    is_abstaining: bool,
     /// Index of a received snapshot that has not been applied yet. The peer must not campaign
     /// meanwhile: raft-rs would look for the unapplied entries before the snapshot, which it does
     /// not have.
-    restoring: Option<u64>,
+    restoring_index: Option<u64>,
     applied: u64,
     /// Index up to which every member had the log on disk, as last reported by a leader.
-    shared: u64,
-    handed_to_apply: u64,
+    replicated_index: u64,
+    /// Index of the last entry passed to the state machine.
+    dispatched_index: u64,
+    /// Bytes held by `backlog`.
     backlog_bytes: u64,
     /// Sizes of the batches passed to the state machine, as (index, bytes).
     backlog: VecDeque<(u64, u64)>,
@@ -95,14 +97,16 @@ pub struct RaftCore {
 
 /// Time that a transfer target gets to take over before another request, and time spent looking for
 /// a target.
-const HAND_OVER_TICKS: u64 = 20;
+const TRANSFER_TICKS: u64 = 20;
 
 /// Fraction of ticks, as (counted, total), that advance the leader's quorum check. A leader without
 /// a quorum steps down after 0.75 to 1.5 s.
 const QUORUM_TICKS: (u64, u64) = (2, 5);
 
 struct UnsyncedWrite {
+    /// Sequence number of the write that must become durable first.
     write: u64,
+    /// Number of the last `Ready` batch that waits for that write.
     ready: u64,
     /// The Raft term as of this write.
     term: u64,
@@ -119,15 +123,15 @@ impl std::fmt::Debug for RaftCore {
 }
 
 impl RaftCore {
-    /// Creates a core that starts from `boot`. In a single-node cluster, the peer becomes leader
-    /// immediately.
-    pub(crate) fn new(config: CoreConfig, boot: InitialState) -> Result<Self, FatalError> {
-        let raft = raft::Config {
+    /// Creates a core that starts from `initial_state`. In a single-node cluster, the peer becomes
+    /// leader immediately.
+    pub(crate) fn new(config: CoreConfig, initial_state: InitialState) -> Result<Self, FatalError> {
+        let raft_config = raft::Config {
             id: config.peer.0,
             election_tick: config.election_ticks,
             max_election_tick: ElectionTimer::limit(config.election_ticks),
             heartbeat_tick: config.heartbeat_ticks,
-            applied: boot.applied,
+            applied: initial_state.applied,
             max_size_per_msg: config.max_append_bytes,
             max_inflight_msgs: config.max_inflight_messages,
             check_quorum: true,
@@ -138,44 +142,47 @@ impl RaftCore {
             max_committed_size_per_ready: config.max_apply_bytes,
             ..raft::Config::default()
         };
-        let (applied, term, vote) = (boot.applied, boot.term, boot.vote);
-        let members = Arc::new(boot.members.clone());
-        let tail = LogTail::new(boot);
-        let raw = RawNode::new(&raft, tail, &logger::to_tracing())
+
+        let InitialState { applied, term, vote, .. } = initial_state;
+        let members = Arc::new(initial_state.members.clone());
+        let tail = LogTail::new(initial_state);
+        let raw = RawNode::new(&raft_config, tail, &logger::to_tracing())
             .map_err(|error| FatalError::Broken(format!("failed to start Raft: {error}")))?;
+
         let mut core = Self {
             raw,
             elections: ElectionTimer::new(config.seed, config.peer.0, config.election_ticks),
             probes: ProbeThrottle::default(),
-            told: CommitNotifier::default(),
+            commit_notifier: CommitNotifier::default(),
             proposals: ProposalTracker::default(),
             reads: ReadIndexQueue::new(config.peer.0, config.incarnation, config.election_ticks),
             membership: MembershipTracker::new(config.promote_ticks),
             config,
             members,
-            written: 0,
-            synced: 0,
+            last_write: 0,
+            last_synced_write: 0,
             unsynced: VecDeque::new(),
             unsynced_bytes: 0,
             durable_term: term,
             commit_unwritten: false,
             vote_written: (term, vote),
-            offered: None,
-            refused: 0,
+            pending_offer: None,
+            rejected_messages: 0,
             ticks: 0,
-            handed_over: (0, 0),
-            handed_over_to: 0,
-            hand_over_until: 0,
+            last_transfer: (0, 0),
+            last_transfer_target: 0,
+            transfer_deadline: 0,
             successor: None,
-            abstains: false,
-            restoring: None,
+            is_abstaining: false,
+            restoring_index: None,
             applied,
-            shared: 0,
-            handed_to_apply: applied,
+            replicated_index: 0,
+            dispatched_index: applied,
             backlog_bytes: 0,
             backlog: VecDeque::new(),
         };
-        core.settle();
+
+        core.update_election_timeout();
         core.campaign_if_sole_member().map_err(|error| {
             FatalError::Broken(format!(
                 "failed to become leader of a single-member cluster: {error}"
@@ -189,41 +196,43 @@ impl RaftCore {
     pub fn step(&mut self, inputs: impl IntoIterator<Item = RaftInput>) -> RaftOutputs {
         let mut out = RaftOutputs::default();
         for input in inputs {
-            self.take(input, &mut out);
+            self.handle_input(input, &mut out);
             // Replace any random election timeout drawn by raft-rs with a deterministic one.
-            self.settle();
-            let (term, leads) = (self.raw.raft.term, self.leads());
-            self.proposals.fail_if_deposed(term, leads, &mut out.answers);
+            self.update_election_timeout();
+            self.proposals.fail_if_deposed(self.term(), self.is_leader(), &mut out.responses);
         }
-        self.reads.ask(&mut self.raw);
+
+        self.reads.send_request(&mut self.raw);
         while self.raw.has_ready() {
-            self.ready(&mut out);
+            self.process_ready(&mut out);
         }
+
         // The last remaining member receives no ticks, so it would never start an election
         // otherwise.
         if let Err(error) = self.campaign_if_sole_member() {
             tracing::error!(%error, "failed to become leader of a single-member cluster");
         }
         if has_committed_in_own_term(&self.raw) {
-            self.reads.ask(&mut self.raw);
+            self.reads.send_request(&mut self.raw);
         }
         while self.raw.has_ready() {
-            self.ready(&mut out);
+            self.process_ready(&mut out);
         }
-        self.settle();
+
+        self.update_election_timeout();
         out.snapshot_wanted = self.raw.store().take_snapshot_wanted();
         out
     }
 
     /// Returns whether this peer needs ticks. A single-node cluster does not.
     pub fn needs_ticks(&self) -> bool {
-        !self.alone()
+        !self.is_sole_member()
     }
 
     /// Returns whether a follower may not know the commit index. If so, the caller should send
     /// [`RaftInput::Tell`] unless new entries go out first.
     pub fn has_to_tell(&self) -> bool {
-        self.told.lack(&self.raw.raft).next().is_some()
+        self.commit_notifier.uninformed_followers(&self.raw.raft).next().is_some()
     }
 
     /// Returns the term of the entry at `index`, if it is still in memory.
@@ -266,56 +275,57 @@ impl RaftCore {
     /// hearing from a majority. On a slow link, retransmitting a lost packet takes longer than that
     /// and delays all messages behind it.
     fn slow_down_quorum_check(&mut self) {
-        let (steps, of) = QUORUM_TICKS;
-        if self.leads() && self.ticks % of >= steps {
+        let (counted, total) = QUORUM_TICKS;
+        if self.is_leader() && self.ticks % total >= counted {
             let elapsed = &mut self.raw.raft.election_elapsed;
             *elapsed = elapsed.saturating_sub(1);
         }
     }
 
     /// Sends the commit index to the followers that may not know it.
-    fn tell(&mut self) {
-        let lack: Vec<u64> = self.told.lack(&self.raw.raft).collect();
-        for peer in lack {
+    fn notify_commit(&mut self) {
+        let followers: Vec<u64> =
+            self.commit_notifier.uninformed_followers(&self.raw.raft).collect();
+        for peer in followers {
             self.raw.raft.send_append(peer);
         }
     }
 
-    fn unreachable(&mut self, peer: PeerId) {
-        self.probes.lost(peer.0);
+    fn report_unreachable(&mut self, peer: PeerId) {
+        self.probes.forget(peer.0);
         self.raw.report_unreachable(peer.0);
     }
 
-    fn settle(&mut self) {
-        self.elections.settle(&mut self.raw.raft, &self.members.voters);
+    fn update_election_timeout(&mut self) {
+        self.elections.update_timeout(&mut self.raw.raft, &self.members.voters);
     }
 
-    fn alone(&self) -> bool {
+    fn is_sole_member(&self) -> bool {
         self.members.is_only(self.config.peer)
     }
 
     /// Campaigns if this peer is the only member. A peer with unapplied membership changes may not
     /// actually be alone.
     fn campaign_if_sole_member(&mut self) -> raft::Result<()> {
-        if self.alone() && !self.leads() && self.may_stand() {
+        if self.is_sole_member() && !self.is_leader() && self.may_campaign() {
             self.raw.campaign()?;
-            self.settle();
+            self.update_election_timeout();
         }
         Ok(())
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
     /// Returns whether this peer may campaign now. It may not while restoring a snapshot or
     /// abstaining. A sole voter ignores abstention, but wins immediately and so must wait until its
     /// whole log is durable.
-    fn may_stand(&self) -> bool {
-        let is_restoring = self.restoring.is_some() || self.raw.snap().is_some();
-        let tracked = self.raw.raft.prs().conf();
-        let is_only = tracked.voters().ids().iter().all(|id| id == self.config.peer.0);
-        !is_restoring && if is_only { self.is_durable() } else { !self.abstains }
+    fn may_campaign(&self) -> bool {
+        let is_restoring = self.restoring_index.is_some() || self.raw.snap().is_some();
+        let configuration = self.raw.raft.prs().conf();
+        let is_sole_voter = configuration.voters().ids().iter().all(|id| id == self.config.peer.0);
+        !is_restoring && if is_sole_voter { self.is_durable() } else { !self.is_abstaining }
     }
 
     /// Returns whether the whole log is durable, which raft-rs assumes of an election winner.
@@ -324,68 +334,79 @@ impl RaftCore {
         log.persisted == log.last_index()
     }
 
-    fn take(&mut self, input: RaftInput, out: &mut RaftOutputs) {
+    fn tick(&mut self, out: &mut RaftOutputs) {
+        self.ticks += 1;
+        if self.is_leader() || self.may_campaign() {
+            self.raw.tick();
+            self.slow_down_quorum_check();
+        } else {
+            // Keep counting the leader's silence, so that this peer can still vote for another
+            // candidate.
+            self.raw.raft.election_elapsed += 1;
+        }
+
+        self.elections.tick(&self.raw.raft);
+        if self.ticks < self.transfer_deadline {
+            self.try_transfer_leadership();
+        }
+
+        self.reads.tick(&mut out.responses);
+        self.membership.tick(&mut self.raw, &self.members);
+        self.notify_commit();
+    }
+
+    fn handle_input(&mut self, input: RaftInput, out: &mut RaftOutputs) {
         match input {
-            RaftInput::Tick => {
-                self.ticks += 1;
-                if self.leads() || self.may_stand() {
-                    self.raw.tick();
-                    self.slow_down_quorum_check();
-                } else {
-                    // Keep counting the leader's silence, so that this peer can still vote for
-                    // another candidate.
-                    self.raw.raft.election_elapsed += 1;
-                }
-                self.elections.tick(&self.raw.raft);
-                if self.ticks < self.hand_over_until {
-                    self.hand_over();
-                }
-                self.reads.tick(&mut out.answers);
-                self.membership.tick(&mut self.raw, &self.members);
-                self.tell();
-            }
-            RaftInput::Tell => self.tell(),
-            RaftInput::Message(bytes) => self.message(&bytes, out),
+            RaftInput::Tick => self.tick(out),
+            RaftInput::Tell => self.notify_commit(),
+            RaftInput::Message(bytes) => self.handle_message(&bytes, out),
             RaftInput::Propose { id, data } => {
                 let limit = self.config.max_entry_bytes;
                 if let Err(error) = self.proposals.propose(&mut self.raw, id, data, limit) {
-                    out.answers.push(RaftResponse::Refused { id, error });
+                    out.responses.push(RaftResponse::Refused { id, error });
                 }
             }
             RaftInput::Change { id, change } => {
-                let (raw, proposals) = (&mut self.raw, &mut self.proposals);
-                let proposed = self.membership.propose(raw, proposals, &self.members, id, change);
-                if let Err(error) = proposed {
-                    out.answers.push(RaftResponse::Refused { id, error });
+                let result = self.membership.propose(
+                    &mut self.raw,
+                    &mut self.proposals,
+                    &self.members,
+                    id,
+                    change,
+                );
+                if let Err(error) = result {
+                    out.responses.push(RaftResponse::Refused { id, error });
                 }
             }
-            RaftInput::Read { id } if planted(Bug::StaleRead) && self.leads() => {
-                out.answers.push(RaftResponse::ReadAt { id, index: self.applied });
+            RaftInput::Read { id } if planted(Bug::StaleRead) && self.is_leader() => {
+                out.responses.push(RaftResponse::ReadAt { id, index: self.applied });
             }
-            RaftInput::Read { id } => self.reads.add(id, &mut out.answers),
-            RaftInput::Synced { write } => self.synced(write, out),
-            RaftInput::Applied { index } => self.applied(index),
-            RaftInput::SnapshotSaved(mark) => {
-                self.raw.mut_store().record_saved_snapshot(&mark);
+            RaftInput::Read { id } => self.reads.add(id, &mut out.responses),
+            RaftInput::Synced { write } => self.handle_synced(write, out),
+            RaftInput::Applied { index } => self.handle_applied(index),
+            RaftInput::SnapshotSaved(meta) => {
+                self.raw.mut_store().record_saved_snapshot(&meta);
+
                 // Write the commit index first: the WAL must not record a snapshot beyond its
                 // recorded commit index.
                 let log = &self.raw.raft.raft_log;
                 let commit = WalItem::Commit(log.committed.min(log.persisted));
-                let mut items = vec![commit, WalItem::Snapshot(mark)];
+                let mut items = vec![commit, WalItem::Snapshot(meta)];
                 if planted(Bug::SnapshotBeyondLog) {
                     items.remove(0);
                 }
                 self.write(items, out);
             }
             RaftInput::SnapshotReceived { index } => {
-                if let Some((mark, message)) = self.offered.take_if(|(mark, _)| mark.index == index)
-                    && self.is_snapshot_consistent_with_log(&mark)
+                if let Some((meta, message)) =
+                    self.pending_offer.take_if(|(meta, _)| meta.index == index)
+                    && self.is_snapshot_consistent_with_log(&meta)
                 {
                     self.step_raft(message);
                 }
             }
             RaftInput::SnapshotLost { index } => {
-                self.offered.take_if(|(mark, _)| mark.index == index);
+                self.pending_offer.take_if(|(meta, _)| meta.index == index);
             }
             RaftInput::SnapshotDamaged { index } => {
                 out.snapshot_damaged |= self.raw.mut_store().snapshot_damaged(index);
@@ -398,12 +419,12 @@ impl RaftCore {
                 };
                 self.raw.report_snapshot(to.0, status);
             }
-            RaftInput::Unreachable(peer) => self.unreachable(peer),
+            RaftInput::Unreachable(peer) => self.report_unreachable(peer),
             RaftInput::Gone(peer) => {
-                self.unreachable(peer);
-                self.elections.give_up(&mut self.raw.raft, peer.0);
+                self.report_unreachable(peer);
+                self.elections.stop_waiting_for(&mut self.raw.raft, peer.0);
             }
-            RaftInput::Abstain(abstains) => self.abstains = abstains,
+            RaftInput::Abstain(is_abstaining) => self.is_abstaining = is_abstaining,
             RaftInput::AllowTwo(allows) => self.membership.allow_two(allows),
             RaftInput::HandOver => self.begin_leadership_transfer(None),
             RaftInput::HandOverTo(peer) => self.begin_leadership_transfer(Some(peer.0)),

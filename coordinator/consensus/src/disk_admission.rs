@@ -27,11 +27,11 @@ fn margin(segment_bytes: u64) -> u64 {
     (segment_bytes / 8).min(256 << 10)
 }
 
-/// Returns the disk state, given `queued` bytes still to be written to the WAL.
-pub(crate) fn state(room: WalCapacity, queued: u64, segment_bytes: u64) -> DiskState {
-    if room.reserve != ReserveState::Refused {
+/// Returns the disk state, given `queued_bytes` still to be written to the WAL.
+pub(crate) fn state(capacity: WalCapacity, queued_bytes: u64, segment_bytes: u64) -> DiskState {
+    if capacity.reserve != ReserveState::DiskFull {
         DiskState::Ready
-    } else if room.segment_left >= queued + margin(segment_bytes) + entry_cost(0) {
+    } else if capacity.segment_free_bytes >= queued_bytes + margin(segment_bytes) + entry_cost(0) {
         DiskState::Reserve
     } else {
         DiskState::ReadOnly
@@ -47,19 +47,20 @@ pub(crate) enum DiskAdmission {
     No,
 }
 
-/// Decides whether an entry of `bytes` may be proposed, given `queued` bytes still to be written to
-/// the WAL.
-pub(crate) fn admits(
-    room: WalCapacity,
-    queued: u64,
+/// Decides whether an entry of `entry_bytes` may be proposed, given `queued_bytes` still to be
+/// written to the WAL.
+pub(crate) fn decide(
+    capacity: WalCapacity,
+    queued_bytes: u64,
     segment_bytes: u64,
-    bytes: usize,
+    entry_bytes: usize,
 ) -> DiskAdmission {
-    let fits = room.segment_left >= queued + margin(segment_bytes) + entry_cost(bytes);
-    match room.reserve {
+    let fits = capacity.segment_free_bytes
+        >= queued_bytes + margin(segment_bytes) + entry_cost(entry_bytes);
+    match capacity.reserve {
         ReserveState::Ready => DiskAdmission::Yes,
         _ if fits => DiskAdmission::Yes,
-        ReserveState::Making => DiskAdmission::Wait,
-        ReserveState::Refused => DiskAdmission::No,
+        ReserveState::Allocating => DiskAdmission::Wait,
+        ReserveState::DiskFull => DiskAdmission::No,
     }
 }

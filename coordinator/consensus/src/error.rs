@@ -126,8 +126,8 @@ pub enum StartError {
 }
 
 impl StartError {
-    pub(crate) fn corrupt(file: &Path, offset: usize, what: impl Into<String>) -> Self {
-        Self::Corrupt { file: file.to_owned(), offset: offset as u64, what: what.into() }
+    pub(crate) fn corrupt(file: &Path, offset: usize, reason: impl Into<String>) -> Self {
+        Self::Corrupt { file: file.to_owned(), offset: offset as u64, what: reason.into() }
     }
 }
 
@@ -174,8 +174,8 @@ pub enum FatalError {
 }
 
 impl FatalError {
-    pub(crate) fn new(what: &'static str, path: &Path, source: io::Error) -> Self {
-        Self::Disk { what, path: path.to_owned(), source }
+    pub(crate) fn new(operation: &'static str, path: &Path, source: io::Error) -> Self {
+        Self::Disk { what: operation, path: path.to_owned(), source }
     }
 }
 

@@ -12,6 +12,7 @@
 
 mod applier;
 mod bootstrap;
+mod codec;
 mod config;
 mod core;
 mod disk;

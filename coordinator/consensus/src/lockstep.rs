@@ -31,9 +31,9 @@ pub struct LockstepPeer<S> {
     log: WalWriter,
     applier: Applier<S>,
     /// Writes held back because the disk is full or slow.
-    held: Vec<LogWrite>,
+    held_writes: Vec<LogWrite>,
     /// Whether to simulate a slow disk, on which writes wait for [`LockstepPeer::write`].
-    is_slow: bool,
+    is_disk_slow: bool,
     notes: Vec<String>,
     _lock: Box<dyn DirLock>,
 }
@@ -56,8 +56,13 @@ pub struct StepEffects<R> {
 
 impl<R> Default for StepEffects<R> {
     fn default() -> Self {
-        let (messages, replies, reads) = (Vec::new(), Vec::new(), Vec::new());
-        Self { messages, replies, changes: Vec::new(), reads, fetch_snapshot: None }
+        Self {
+            messages: Vec::new(),
+            replies: Vec::new(),
+            changes: Vec::new(),
+            reads: Vec::new(),
+            fetch_snapshot: None,
+        }
     }
 }
 
@@ -73,18 +78,29 @@ impl<S: StateMachine> LockstepPeer<S> {
         disk: Arc<dyn Disk>,
         mut machine: S,
     ) -> Result<Self, StartError> {
-        let LoadedPeer { identity, log, boot, snapshot, notes, lock } =
-            bootstrap::find(&config, &disk)?;
-        if let Some((mark, bytes)) = snapshot {
+        let LoadedPeer { identity, log, initial_state, snapshot, notes, lock } =
+            bootstrap::load_peer(&config, &disk)?;
+        if let Some((meta, bytes)) = snapshot {
             machine.restore(&bytes).map_err(|source| StartError::Restore {
-                file: config.dir.join(mark.file_name()),
+                file: config.dir.join(meta.file_name()),
                 source,
             })?;
         }
-        let applier = Applier::new(machine, &boot);
-        let core = RaftCore::new(config.core(identity.incarnation), boot)?;
-        let (held, is_slow) = (Vec::new(), false);
-        Ok(Self { config, disk, identity, core, log, applier, held, is_slow, notes, _lock: lock })
+
+        let applier = Applier::new(machine, &initial_state);
+        let core = RaftCore::new(config.core_config(identity.incarnation), initial_state)?;
+        Ok(Self {
+            config,
+            disk,
+            identity,
+            core,
+            log,
+            applier,
+            held_writes: Vec::new(),
+            is_disk_slow: false,
+            notes,
+            _lock: lock,
+        })
     }
 
     /// Processes `inputs` and performs all resulting local work. On return, writes are durable
@@ -101,7 +117,7 @@ impl<S: StateMachine> LockstepPeer<S> {
         let mut inputs = self.admit(inputs, &mut effects);
         loop {
             let outputs = self.core.step(inputs);
-            inputs = self.carry_out(outputs, &mut effects)?;
+            inputs = self.dispatch_outputs(outputs, &mut effects)?;
             if inputs.is_empty() {
                 return Ok(effects);
             }
@@ -110,8 +126,8 @@ impl<S: StateMachine> LockstepPeer<S> {
 
     /// Turns the slow-disk simulation on or off. While it is on, the peer keeps running but its
     /// writes wait for [`write`](Self::write).
-    pub fn set_slow(&mut self, is_slow: bool) {
-        self.is_slow = is_slow;
+    pub fn set_slow(&mut self, is_disk_slow: bool) {
+        self.is_disk_slow = is_disk_slow;
     }
 
     /// Returns whether a follower may not know the commit index. If so, send [`RaftInput::Tell`]
@@ -122,7 +138,7 @@ impl<S: StateMachine> LockstepPeer<S> {
 
     /// Returns whether any writes are pending.
     pub fn is_writing(&self) -> bool {
-        !self.held.is_empty()
+        !self.held_writes.is_empty()
     }
 
     /// Makes pending writes durable, as far as free space allows.
@@ -135,7 +151,7 @@ impl<S: StateMachine> LockstepPeer<S> {
         self.step(synced)
     }
 
-    /// Saves and installs a downloaded snapshot if it matches `mark`. Otherwise reports it to the
+    /// Saves and installs a downloaded snapshot if it matches `meta`. Otherwise reports it to the
     /// core as lost.
     ///
     /// # Errors
@@ -143,24 +159,26 @@ impl<S: StateMachine> LockstepPeer<S> {
     /// See [`step`](Self::step).
     pub fn receive_snapshot(
         &mut self,
-        mark: &SnapshotMeta,
+        meta: &SnapshotMeta,
         bytes: &[u8],
     ) -> Result<StepEffects<S::Reply>, FatalError> {
-        let index = mark.index;
-        let expected = SnapshotMeta::of(index, mark.term, mark.members.clone(), bytes);
-        if !mark.received || expected.digest != mark.digest || expected.bytes != mark.bytes {
+        let index = meta.index;
+        let expected = SnapshotMeta::for_state(index, meta.term, meta.members.clone(), bytes);
+        if !meta.received || expected.digest != meta.digest || expected.bytes != meta.bytes {
             return self.step([RaftInput::SnapshotLost { index }]);
         }
-        snapshot::save(self.disk.as_ref(), &self.config.dir, mark, bytes)
-            .map_err(|e| FatalError::new("saving", &self.config.dir.join(mark.file_name()), e))?;
+
+        snapshot::save(self.disk.as_ref(), &self.config.dir, meta, bytes)
+            .map_err(|e| FatalError::new("saving", &self.config.dir.join(meta.file_name()), e))?;
         self.step([RaftInput::SnapshotReceived { index }])
     }
 
     /// Returns the contents of a local snapshot that was offered to another peer. On `None`, the
     /// caller should send this peer [`RaftInput::SnapshotDamaged`].
-    pub fn snapshot_bytes(&self, mark: &SnapshotMeta) -> Option<Vec<u8>> {
-        let known = self.log.head.snapshots.iter().find(|m| m.index == mark.index)?;
-        snapshot::load(self.disk.as_ref(), &self.config.dir, known).ok()
+    pub fn snapshot_bytes(&self, meta: &SnapshotMeta) -> Option<Vec<u8>> {
+        let recorded =
+            self.log.metadata.snapshots.iter().find(|local| local.index == meta.index)?;
+        snapshot::load(self.disk.as_ref(), &self.config.dir, recorded).ok()
     }
 
     /// Takes a snapshot now.
@@ -169,8 +187,8 @@ impl<S: StateMachine> LockstepPeer<S> {
     ///
     /// See [`step`](Self::step).
     pub fn snapshot_now(&mut self) -> Result<StepEffects<S::Reply>, FatalError> {
-        let saved = self.save_snapshot()?;
-        self.step(saved)
+        let inputs = self.save_snapshot()?;
+        self.step(inputs)
     }
 
     /// Returns the state machine.
@@ -201,10 +219,10 @@ impl<S: StateMachine> LockstepPeer<S> {
 
     /// Returns the disk's free-space state.
     pub fn disk_state(&self) -> DiskState {
-        if !self.held.is_empty() && !self.is_slow {
+        if !self.held_writes.is_empty() && !self.is_disk_slow {
             return DiskState::ReadOnly;
         }
-        disk_admission::state(self.log.room(), 0, self.config.segment_bytes)
+        disk_admission::state(self.log.capacity(), 0, self.config.segment_bytes)
     }
 
     fn admit(
@@ -212,112 +230,126 @@ impl<S: StateMachine> LockstepPeer<S> {
         inputs: impl IntoIterator<Item = RaftInput>,
         effects: &mut StepEffects<S::Reply>,
     ) -> Vec<RaftInput> {
-        let (room, mut queued) = (self.log.room(), 0);
+        let capacity = self.log.capacity();
+        let mut queued_bytes = 0;
         let mut admitted = Vec::new();
         for input in inputs {
             if let RaftInput::Propose { id, data } = &input {
-                let admission =
-                    disk_admission::admits(room, queued, self.config.segment_bytes, data.len());
+                let admission = disk_admission::decide(
+                    capacity,
+                    queued_bytes,
+                    self.config.segment_bytes,
+                    data.len(),
+                );
                 // This peer allocates segments synchronously, so there is never anything to wait
                 // for.
                 if admission != DiskAdmission::Yes {
                     effects.replies.push((*id, Err(ProposeError::DiskFull)));
                     continue;
                 }
-                queued += crate::log::writer::entry_cost(data.len());
+                queued_bytes += crate::log::writer::entry_cost(data.len());
             }
             admitted.push(input);
         }
         admitted
     }
 
-    fn carry_out(
+    fn dispatch_outputs(
         &mut self,
         outputs: RaftOutputs,
         effects: &mut StepEffects<S::Reply>,
     ) -> Result<Vec<RaftInput>, FatalError> {
-        let mut next = Vec::new();
+        let mut next_inputs = Vec::new();
         effects.messages.extend(outputs.messages);
         effects.fetch_snapshot = outputs.fetch_snapshot.or(effects.fetch_snapshot.take());
-        for answer in outputs.answers {
-            match answer {
+        for response in outputs.responses {
+            match response {
                 RaftResponse::Refused { id, error } => effects.replies.push((id, Err(error))),
-                RaftResponse::ReadAt { id, index } => self.applier.wait(index, id),
+                RaftResponse::ReadAt { id, index } => self.applier.register_read(index, id),
                 RaftResponse::ReadRefused { id, error } => effects.reads.push((id, Err(error))),
             }
         }
-        self.held.extend(outputs.writes);
-        if !self.is_slow
+
+        self.held_writes.extend(outputs.writes);
+        if !self.is_disk_slow
             && let Some(write) = self.flush_held_writes()?
         {
-            next.push(RaftInput::Synced { write });
+            next_inputs.push(RaftInput::Synced { write });
         }
-        let before = self.applier.applied();
-        for what in outputs.apply {
+
+        let applied_before = self.applier.applied();
+        for item in outputs.apply {
             if let ApplyItem::Entry {
                 proposal: Some(id),
                 body: EntryPayload::Members(members),
                 ..
-            } = &what
+            } = &item
             {
                 effects.changes.push((*id, members.clone()));
             }
-            let reply = self.applier.apply(what, self.disk.as_ref(), &self.config.dir)?;
+            let reply = self.applier.apply(item, self.disk.as_ref(), &self.config.dir)?;
             effects.replies.extend(reply.map(|(id, reply)| (id, Ok(reply))));
         }
+
         let applied = self.applier.applied();
         effects.reads.extend(self.applier.publish().into_iter().map(|id| (id, Ok(applied))));
-        if applied > before {
-            next.push(RaftInput::Applied { index: applied });
+        if applied > applied_before {
+            next_inputs.push(RaftInput::Applied { index: applied });
         }
+
         if outputs.snapshot_damaged {
             self.applier.record_snapshot_corruption();
         }
-        let is_wanted = outputs.snapshot_wanted || outputs.snapshot_damaged;
-        if self.applier.snapshot_due(&self.config) || is_wanted {
-            next.extend(self.save_snapshot()?);
+        let is_snapshot_requested = outputs.snapshot_wanted || outputs.snapshot_damaged;
+        if self.applier.snapshot_due(&self.config) || is_snapshot_requested {
+            next_inputs.extend(self.save_snapshot()?);
         }
-        Ok(next)
+        Ok(next_inputs)
     }
 
     /// Writes as many held writes as free space allows. Returns the number of the last one made
     /// durable.
     fn flush_held_writes(&mut self) -> Result<Option<u64>, FatalError> {
         self.log.ensure_reserve()?;
-        let mut durable = None;
-        let mut named = false;
-        while let Some(mut write) = (!self.held.is_empty()).then(|| self.held.remove(0)) {
+
+        let mut last_durable = None;
+        let mut recorded_snapshot = false;
+        while !self.held_writes.is_empty() {
+            let mut write = self.held_writes.remove(0);
             match self.log.append(&write.items) {
                 Ok(()) => {
-                    named |= write.items.iter().any(|item| matches!(item, WalItem::Snapshot(_)));
-                    durable = Some(write.number);
+                    recorded_snapshot |=
+                        write.items.iter().any(|item| matches!(item, WalItem::Snapshot(_)));
+                    last_durable = Some(write.number);
                 }
                 Err(AppendError::Fatal(fatal)) => return Err(fatal),
-                Err(AppendError::NoRoom { written }) => {
+                Err(AppendError::NoSpace { written }) => {
                     write.items.drain(..written);
-                    self.held.insert(0, write);
+                    self.held_writes.insert(0, write);
                     break;
                 }
             }
             self.log.ensure_reserve()?;
         }
-        if named {
-            self.log.cut()?;
-            let (dir, snapshots) = (&self.config.dir, &self.log.head.snapshots);
+
+        if recorded_snapshot {
+            self.log.compact()?;
+            let dir = &self.config.dir;
+            let snapshots = &self.log.metadata.snapshots;
             snapshot::prune(self.disk.as_ref(), dir, snapshots, snapshot::PruneMode::Older)
                 .map_err(|e| FatalError::new("tidying", dir, e))?;
             self.log.ensure_reserve()?;
         }
-        Ok(durable)
+        Ok(last_durable)
     }
 
     fn save_snapshot(&mut self) -> Result<Vec<RaftInput>, FatalError> {
         let Some(capture) = self.applier.capture() else { return Ok(Vec::new()) };
-        let mark = capture.save(self.disk.as_ref(), &self.config.dir)?;
-        match &mark {
-            Some(mark) => self.applier.saved(mark.bytes),
+        let meta = capture.save(self.disk.as_ref(), &self.config.dir)?;
+        match &meta {
+            Some(meta) => self.applier.record_snapshot_size(meta.bytes),
             None => self.applier.record_snapshot_save_failure(),
         }
-        Ok(mark.into_iter().map(RaftInput::SnapshotSaved).collect())
+        Ok(meta.into_iter().map(RaftInput::SnapshotSaved).collect())
     }
 }

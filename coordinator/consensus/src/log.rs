@@ -12,7 +12,6 @@
 //!   truncates it. Any other damage is corruption, and the WAL refuses to open.
 //! * One preallocated segment is kept in reserve. See [`ReserveState`].
 
-pub(crate) mod codec;
 pub(crate) mod open;
 pub(crate) mod record;
 pub(crate) mod recovered;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use raft::eraftpb::ConfState;
 
 use crate::{
+    codec::{FieldReader, MalformedRecord, put_u32, put_u64},
     ids::PeerId,
-    log::codec::{FieldReader, MalformedRecord, put_u32, put_u64},
 };
 
 /// The cluster's members as of one log index. During joint consensus, decisions need a majority of
@@ -58,18 +58,19 @@ impl Members {
     /// Returns whether this is a valid membership. raft-rs panics on an invalid one.
     pub(crate) fn is_valid_membership(&self) -> bool {
         let Self { voters, learners, voters_outgoing, learners_next, auto_leave } = self;
-        let set = |lists: &[&Vec<u64>]| -> Option<BTreeSet<u64>> {
-            let all: BTreeSet<u64> = lists.iter().flat_map(|list| list.iter().copied()).collect();
+        let distinct_ids = |lists: &[&Vec<u64>]| -> Option<BTreeSet<u64>> {
+            let ids: BTreeSet<u64> = lists.iter().flat_map(|list| list.iter().copied()).collect();
             let count: usize = lists.iter().map(|list| list.len()).sum();
-            (all.len() == count && !all.contains(&0)).then_some(all)
+            (ids.len() == count && !ids.contains(&0)).then_some(ids)
         };
+
         // A demoted voter becomes a learner when the change completes. Until then it is among the
         // outgoing voters.
-        let before = set(&[voters_outgoing, learners]);
-        let after = set(&[voters, learners, learners_next]);
+        let outgoing = distinct_ids(&[voters_outgoing, learners]);
+        let incoming = distinct_ids(&[voters, learners, learners_next]);
         !voters.is_empty()
-            && before.is_some()
-            && after.is_some()
+            && outgoing.is_some()
+            && incoming.is_some()
             && learners_next.iter().all(|id| voters_outgoing.contains(id))
             && (self.is_joint_consensus() || !auto_leave)
     }
@@ -92,13 +93,13 @@ impl Members {
         }
     }
 
-    pub(crate) fn from_raft(from: &ConfState) -> Self {
+    pub(crate) fn from_raft(state: &ConfState) -> Self {
         Self {
-            voters: from.voters.clone(),
-            learners: from.learners.clone(),
-            voters_outgoing: from.voters_outgoing.clone(),
-            learners_next: from.learners_next.clone(),
-            auto_leave: from.auto_leave,
+            voters: state.voters.clone(),
+            learners: state.learners.clone(),
+            voters_outgoing: state.voters_outgoing.clone(),
+            learners_next: state.learners_next.clone(),
+            auto_leave: state.auto_leave,
         }
     }
 
@@ -112,17 +113,20 @@ impl Members {
         out.push(u8::from(self.auto_leave));
     }
 
-    pub(crate) fn decode(from: &mut FieldReader<'_>) -> Result<Self, MalformedRecord> {
-        let mut list = || -> Result<Vec<u64>, MalformedRecord> {
-            let count = from.u32()?;
+    pub(crate) fn decode(reader: &mut FieldReader<'_>) -> Result<Self, MalformedRecord> {
+        let mut read_list = || -> Result<Vec<u64>, MalformedRecord> {
+            let count = reader.u32()?;
             if count > MEMBERS_MAX {
                 return Err(MalformedRecord("the member list is too long"));
             }
-            (0..count).map(|_| from.u64()).collect()
+            (0..count).map(|_| reader.u64()).collect()
         };
-        let (voters, learners) = (list()?, list()?);
-        let (voters_outgoing, learners_next) = (list()?, list()?);
-        let auto_leave = from.u8()? != 0;
+
+        let voters = read_list()?;
+        let learners = read_list()?;
+        let voters_outgoing = read_list()?;
+        let learners_next = read_list()?;
+        let auto_leave = reader.u8()? != 0;
         Ok(Self { voters, learners, voters_outgoing, learners_next, auto_leave })
     }
 }

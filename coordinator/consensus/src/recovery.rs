@@ -17,14 +17,13 @@ use crate::{
     disk::{DirLock, Disk},
     error::{FatalError, StartError},
     ids::PeerIdentity,
-    log::{AppendError, WalItem, WalWriter},
+    log::{AppendError, WalWriter},
     machine::StateMachine,
     members::Members,
-    snapshot::{self, SnapshotMeta},
 };
 
 /// Initializes the data directory of the first peer of a cluster that starts from `state`, a
-/// serialized state machine snapshot. `founding.generation` must exceed every generation, term and
+/// serialized state machine snapshot. `config.generation` must exceed every generation, term and
 /// index that the cluster has ever had.
 ///
 /// # Errors
@@ -33,39 +32,16 @@ use crate::{
 pub fn init_from_snapshot(
     dir: &Path,
     disk: &dyn Disk,
-    founding: &BootstrapConfig,
+    config: &BootstrapConfig,
     state: &[u8],
 ) -> Result<(), StartError> {
-    if founding.voters != [founding.peer] {
-        let why = "a cluster restored from a snapshot must start with this peer as its only voter"
-            .to_owned();
-        return Err(StartError::Config { name: "voters", why });
+    if config.voters != [config.peer] {
+        let reason =
+            "a cluster restored from a snapshot must start with this peer as its only voter"
+                .to_owned();
+        return Err(StartError::Config { name: "voters", why: reason });
     }
-    bootstrap::make(dir, disk, founding, Some(state))
-}
-
-/// Saves `state` as a snapshot and returns the WAL items that start generation `life`. The caller
-/// writes them in one record, so that the switch is atomic.
-pub(crate) fn begin(
-    disk: &dyn Disk,
-    dir: &Path,
-    life: u64,
-    members: Members,
-    state: &[u8],
-) -> Result<[WalItem; 4], StartError> {
-    // Mark the snapshot as received, so that the log restarts after it.
-    let mark = SnapshotMeta { received: true, ..SnapshotMeta::of(life, life, members, state) };
-    snapshot::save(disk, dir, &mark, state).map_err(|source| StartError::Io {
-        what: "saving",
-        path: dir.join(mark.file_name()),
-        source,
-    })?;
-    Ok([
-        WalItem::Generation(life),
-        WalItem::Vote { term: life, vote: 0 },
-        WalItem::Commit(life),
-        WalItem::Snapshot(mark),
-    ])
+    bootstrap::create_data_dir(dir, disk, config, Some(state))
 }
 
 /// The state of a stopped peer, replayed to the end of its log. The data directory stays locked
@@ -104,34 +80,41 @@ pub fn salvage<S: StateMachine>(
     disk: Arc<dyn Disk>,
     mut machine: S,
 ) -> Result<RecoveredPeer<S>, StartError> {
-    let LoadedPeer { identity, log, boot, snapshot, lock, .. } = bootstrap::find(&config, &disk)?;
-    if let Some((mark, bytes)) = snapshot {
+    let LoadedPeer { identity, log, initial_state, snapshot, lock, .. } =
+        bootstrap::load_peer(&config, &disk)?;
+    if let Some((meta, bytes)) = snapshot {
         machine.restore(&bytes).map_err(|source| StartError::Restore {
-            file: config.dir.join(mark.file_name()),
+            file: config.dir.join(meta.file_name()),
             source,
         })?;
     }
-    let members = members(&config, &identity, boot.clone())?;
-    let is_change = |entry: &Entry| entry.entry_type != EntryType::EntryNormal;
+
+    let members = committed_members(&config, &identity, initial_state.clone())?;
+    let is_membership_change = |entry: &Entry| entry.entry_type != EntryType::EntryNormal;
     // Learners are ignored, because they do not vote.
     let is_alone = members.voters == [identity.peer.0]
         && members.voters_outgoing.is_empty()
-        && !boot.entries.iter().any(|entry| entry.index > boot.commit && is_change(entry));
-    let mut last_index = boot.applied;
-    for entry in boot.entries {
+        && !initial_state
+            .entries
+            .iter()
+            .any(|entry| entry.index > initial_state.commit && is_membership_change(entry));
+
+    let mut last_index = initial_state.applied;
+    for entry in initial_state.entries {
         last_index = entry.index;
         if entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty() {
-            let (index, dir) = (entry.index, config.dir.clone());
-            let stop = |why| FatalError::CannotApply { index, dir, why };
-            machine.admit(index, &entry.data).map_err(stop)?;
+            let index = entry.index;
+            let dir = config.dir.clone();
+            let cannot_apply = |reason| FatalError::CannotApply { index, dir, why: reason };
+            machine.admit(index, &entry.data).map_err(cannot_apply)?;
             machine.apply(index, &entry.data);
         }
     }
-    let (term, commit) = (boot.term, boot.commit);
+
     Ok(RecoveredPeer {
         identity,
-        term,
-        commit,
+        term: initial_state.term,
+        commit: initial_state.commit,
         last_index,
         members,
         is_alone,
@@ -145,12 +128,12 @@ pub fn salvage<S: StateMachine>(
 
 /// Returns the membership that this peer would start with. Uses a throwaway core, with no side
 /// effects.
-fn members(
+fn committed_members(
     config: &RaftConfig,
     identity: &PeerIdentity,
-    boot: InitialState,
+    initial_state: InitialState,
 ) -> Result<Members, FatalError> {
-    let mut core = RaftCore::new(config.core(identity.incarnation), boot)?;
+    let mut core = RaftCore::new(config.core_config(identity.incarnation), initial_state)?;
     core.step([]);
     Ok(Members::clone(&core.status().members))
 }
@@ -165,20 +148,26 @@ impl<S: StateMachine> RecoveredPeer<S> {
     /// Fails if `generation` does not exceed the locally known values, or on an I/O error. The
     /// peer's state is then unchanged.
     pub fn rebootstrap(mut self, generation: u64) -> Result<(), StartError> {
-        let known = self.identity.generation.max(self.term).max(self.last_index);
-        if generation <= known {
-            let why = format!(
-                "{generation} must exceed {known}, the cluster's highest known generation, term or index"
+        let highest_known = self.identity.generation.max(self.term).max(self.last_index);
+        if generation <= highest_known {
+            let reason = format!(
+                "{generation} must exceed {highest_known}, the cluster's highest known generation, term or index"
             );
-            return Err(StartError::Config { name: "generation", why });
+            return Err(StartError::Config { name: "generation", why: reason });
         }
-        let (disk, dir) = (self.disk.as_ref(), &self.config.dir);
+
         let members = Members::with_only_voters(vec![self.identity.peer.0]);
         let state = (self.machine.snapshot())();
-        let items = begin(disk, dir, generation, members, &state)?;
+        let items = bootstrap::begin_generation(
+            self.disk.as_ref(),
+            &self.config.dir,
+            generation,
+            members,
+            &state,
+        )?;
         self.log.append(&items).map_err(|error| match error {
             AppendError::Fatal(fatal) => StartError::Fatal(fatal),
-            AppendError::NoRoom { .. } => StartError::Io {
+            AppendError::NoSpace { .. } => StartError::Io {
                 what: "writing the WAL in",
                 path: self.config.dir.clone(),
                 source: std::io::ErrorKind::StorageFull.into(),

@@ -44,54 +44,54 @@ impl SimDisk {
     /// Returns the number of mutating operations so far (creations, writes, syncs, renames and
     /// removals), which is also the number of the next one.
     pub fn operations(&self) -> u64 {
-        self.world().operations
+        self.fs().operations
     }
 
     /// Makes the operation with number `operation` fail.
     pub fn fail(&self, operation: u64, fault: DiskFault) {
-        self.world().faults.insert(operation, fault);
+        self.fs().faults.insert(operation, fault);
     }
 
     /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.world().capacity = bytes;
+        self.fs().capacity = bytes;
     }
 
     /// Returns the total size of all files, in bytes.
     pub fn used(&self) -> u64 {
-        self.world().used()
+        self.fs().used()
     }
 
     /// Returns the number of unsynced bytes and unsynced sectors.
     pub fn unsynced(&self) -> (usize, usize) {
-        self.world().unsynced()
+        self.fs().unsynced()
     }
 
     /// Returns a copy of the disk as it would be after a power failure. This disk is unchanged, so
     /// many crash modes can be tried on one history.
     #[must_use]
-    pub fn crash(&self, plan: &CrashMode) -> Self {
-        Self(Arc::new(Mutex::new(crash::after(&self.world(), plan))))
+    pub fn crash(&self, mode: &CrashMode) -> Self {
+        Self(Arc::new(Mutex::new(crash::simulate_crash(&self.fs(), mode))))
     }
 
     /// Returns all files with their sizes in bytes, sorted by name.
     pub fn files(&self) -> Vec<(PathBuf, usize)> {
-        let world = self.world();
-        world.names.iter().map(|(name, id)| (name.clone(), world.files[id].current.len())).collect()
+        let fs = self.fs();
+        fs.names.iter().map(|(name, id)| (name.clone(), fs.files[id].current.len())).collect()
     }
 
     /// Returns the contents of a file.
     pub fn bytes(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let world = self.world();
-        let id = world.id(path)?;
-        Ok(world.files[&id].current.clone())
+        let fs = self.fs();
+        let id = fs.id(path)?;
+        Ok(fs.files[&id].current.clone())
     }
 
     /// Replaces a file's contents directly, to simulate corruption or a manual edit.
     pub fn overwrite(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
-        let mut world = self.world();
-        let id = world.id(path)?;
-        let file = world.files.get_mut(&id).expect("every directory entry refers to a file");
+        let mut fs = self.fs();
+        let id = fs.id(path)?;
+        let file = fs.files.get_mut(&id).expect("every directory entry refers to a file");
         file.durable.clone_from(&bytes);
         file.current = bytes;
         file.pending.clear();
@@ -101,72 +101,74 @@ impl SimDisk {
     /// Flips one bit of a file.
     pub fn flip(&self, path: &Path, byte: usize, bit: u8) -> io::Result<()> {
         let mut bytes = self.bytes(path)?;
-        let at = bytes.get_mut(byte).ok_or(io::ErrorKind::UnexpectedEof)?;
-        *at ^= 1 << (bit % 8);
+        let target = bytes.get_mut(byte).ok_or(io::ErrorKind::UnexpectedEof)?;
+        *target ^= 1 << (bit % 8);
         self.overwrite(path, bytes)
     }
 
-    fn world(&self) -> MutexGuard<'_, SimFileSystem> {
+    fn fs(&self) -> MutexGuard<'_, SimFileSystem> {
         self.0.lock().expect("no thread panics while it holds the simulated disk")
     }
 }
 
 impl Disk for SimDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        self.world().dirs.insert(dir.to_owned());
+        self.fs().dirs.insert(dir.to_owned());
         Ok(())
     }
 
     fn lock(&self, dir: &Path) -> Result<Box<dyn DirLock>, LockError> {
-        if self.world().locks.insert(dir.to_owned()) {
+        if self.fs().locks.insert(dir.to_owned()) {
             return Ok(Box::new(SimLock { disk: self.clone(), dir: dir.to_owned() }));
         }
         Err(LockError::Held { pid: Some(std::process::id()) })
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let mut world = self.world();
-        world.begin()?;
-        let id = world.new_file();
-        world.change_name(NameOp::Link { path: path.to_owned(), id });
+        let mut fs = self.fs();
+        fs.begin_operation()?;
+        let id = fs.new_file();
+        fs.change_name(NameOp::Link { path: path.to_owned(), id });
         Ok(Box::new(SimFileHandle { disk: self.clone(), id }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let id = self.world().id(path)?;
+        let id = self.fs().id(path)?;
         Ok(Box::new(SimFileHandle { disk: self.clone(), id }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut world = self.world();
-        world.begin()?;
-        world.id(from)?;
-        world.change_name(NameOp::Rename { from: from.to_owned(), to: to.to_owned() });
+        let mut fs = self.fs();
+        fs.begin_operation()?;
+        fs.id(from)?;
+        fs.change_name(NameOp::Rename { from: from.to_owned(), to: to.to_owned() });
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.world();
-        world.begin()?;
-        world.id(path)?;
-        world.change_name(NameOp::Unlink { path: path.to_owned() });
+        let mut fs = self.fs();
+        fs.begin_operation()?;
+        fs.id(path)?;
+        fs.change_name(NameOp::Unlink { path: path.to_owned() });
         Ok(())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let world = self.world();
-        if !world.dirs.contains(dir) {
+        let fs = self.fs();
+        if !fs.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let here = world.names.keys().filter(|path| path.parent() == Some(dir));
-        Ok(here.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned())).collect())
+        let entries = fs.names.keys().filter(|path| path.parent() == Some(dir));
+        Ok(entries
+            .filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()))
+            .collect())
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        let mut world = self.world();
-        let failed = world.begin();
-        world.sync_names(dir, failed.is_ok());
-        failed
+        let mut fs = self.fs();
+        let result = fs.begin_operation();
+        fs.sync_names(dir, result.is_ok());
+        result
     }
 }
 
@@ -178,12 +180,12 @@ struct SimFileHandle {
 
 impl DiskFile for SimFileHandle {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.disk.world().file(self.id)?.current.len() as u64)
+        Ok(self.disk.fs().file(self.id)?.current.len() as u64)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let world = self.disk.world();
-        let file = world.file(self.id)?;
+        let fs = self.disk.fs();
+        let file = fs.file(self.id)?;
         let start = usize::try_from(offset).map_err(io::Error::other)?;
         let bytes = file.current.get(start..start.saturating_add(buffer.len()));
         buffer.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
@@ -191,23 +193,23 @@ impl DiskFile for SimFileHandle {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut world = self.disk.world();
-        world.begin()?;
-        world.write(self.id, offset, bytes)
+        let mut fs = self.disk.fs();
+        fs.begin_operation()?;
+        fs.write(self.id, offset, bytes)
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut world = self.disk.world();
-        let failed = world.begin();
-        world.sync(self.id, failed.is_ok());
-        failed
+        let mut fs = self.disk.fs();
+        let result = fs.begin_operation();
+        fs.sync(self.id, result.is_ok());
+        result
     }
 
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
-        let mut world = self.disk.world();
-        world.begin()?;
+        let mut fs = self.disk.fs();
+        fs.begin_operation()?;
         let count = usize::try_from(bytes).map_err(io::Error::other)?;
-        world.write(self.id, 0, &vec![0; count])
+        fs.write(self.id, 0, &vec![0; count])
     }
 }
 
@@ -222,6 +224,6 @@ impl DirLock for SimLock {}
 
 impl Drop for SimLock {
     fn drop(&mut self) {
-        self.disk.world().locks.remove(&self.dir);
+        self.disk.fs().locks.remove(&self.dir);
     }
 }

@@ -6,8 +6,8 @@ use std::{
 };
 
 use crate::{
+    codec::{FieldReader, MalformedRecord, put_bytes, put_u32, put_u64},
     disk::{self, Disk},
-    log::codec::{FieldReader, MalformedRecord, put_bytes, put_u32, put_u64},
     members::Members,
 };
 
@@ -15,7 +15,7 @@ use crate::{
 const FORMAT: u32 = 1;
 const MAGIC: &[u8; 8] = b"RUNYSNAP";
 /// Size of the fixed prefix: magic, format version, length of the header fields and checksum.
-const PREFIX: usize = 8 + 4 + 4 + 4;
+const PREFIX_BYTES: usize = 8 + 4 + 4 + 4;
 
 /// A snapshot's metadata, as recorded in the WAL.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl SnapshotMeta {
         Self::decode(&mut FieldReader::new(bytes)).ok()
     }
 
-    pub(crate) fn of(index: u64, term: u64, members: Members, bytes: &[u8]) -> Self {
+    pub(crate) fn for_state(index: u64, term: u64, members: Members, bytes: &[u8]) -> Self {
         let digest = *blake3::hash(bytes).as_bytes();
         Self { index, term, bytes: bytes.len() as u64, digest, members, received: false }
     }
@@ -61,14 +61,14 @@ impl SnapshotMeta {
         out.push(u8::from(self.received));
     }
 
-    pub(crate) fn decode(from: &mut FieldReader<'_>) -> Result<Self, MalformedRecord> {
+    pub(crate) fn decode(reader: &mut FieldReader<'_>) -> Result<Self, MalformedRecord> {
         Ok(Self {
-            index: from.u64()?,
-            term: from.u64()?,
-            bytes: from.u64()?,
-            digest: from.array()?,
-            members: Members::decode(from)?,
-            received: from.u8()? != 0,
+            index: reader.u64()?,
+            term: reader.u64()?,
+            bytes: reader.u64()?,
+            digest: reader.array()?,
+            members: Members::decode(reader)?,
+            received: reader.u8()? != 0,
         })
     }
 
@@ -76,12 +76,12 @@ impl SnapshotMeta {
     /// without a WAL record is harmless, whereas a local snapshot beyond the end of the log proves
     /// that entries were lost.
     pub(crate) fn file_name(&self) -> String {
-        let kind = if self.received { RECEIVED } else { OWN };
+        let kind = if self.received { RECEIVED } else { LOCAL };
         format!("{kind}-{:016}.snap", self.index)
     }
 }
 
-const OWN: &str = "own";
+const LOCAL: &str = "own";
 const RECEIVED: &str = "received";
 
 /// Parses a snapshot's file name into (received, index).
@@ -89,7 +89,7 @@ pub(crate) fn parse_name(name: &str) -> Option<(bool, u64)> {
     let (kind, digits) = name.strip_suffix(".snap")?.split_once('-')?;
     let index = digits.parse().ok()?;
     match kind {
-        OWN => Some((false, index)),
+        LOCAL => Some((false, index)),
         RECEIVED => Some((true, index)),
         _ => None,
     }
@@ -97,12 +97,12 @@ pub(crate) fn parse_name(name: &str) -> Option<(bool, u64)> {
 
 /// Returns the snapshot's index if `name` is a partial download.
 pub(crate) fn partial_snapshot_index(name: &str) -> Option<u64> {
-    let whole = format!("{}.snap", name.strip_suffix(".tmp")?);
-    parse_name(&whole).filter(|(received, _)| *received).map(|(_, index)| index)
+    let final_name = format!("{}.snap", name.strip_suffix(".tmp")?);
+    parse_name(&final_name).filter(|(received, _)| *received).map(|(_, index)| index)
 }
 
 /// Returns the paths of the partial downloads in `dir`.
-pub(crate) fn parts(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn partial_downloads(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<PathBuf>> {
     let names = disk.list(dir)?.into_iter();
     Ok(names
         .filter(|name| partial_snapshot_index(name).is_some())
@@ -111,15 +111,16 @@ pub(crate) fn parts(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Encodes the file header that precedes the serialized state.
-pub(crate) fn header(mark: &SnapshotMeta) -> Vec<u8> {
+pub(crate) fn header(meta: &SnapshotMeta) -> Vec<u8> {
     let mut fields = Vec::new();
-    mark.encode(&mut fields);
+    meta.encode(&mut fields);
     let mut header = MAGIC.to_vec();
     put_u32(&mut header, FORMAT);
     put_bytes(&mut header, &fields);
+
     // The checksum covers the whole header and is inserted before the fields.
     let crc = crc32c::crc32c(&header);
-    header.splice(PREFIX - 4..PREFIX - 4, crc.to_le_bytes());
+    header.splice(PREFIX_BYTES - 4..PREFIX_BYTES - 4, crc.to_le_bytes());
     header
 }
 
@@ -128,12 +129,13 @@ pub(crate) fn header(mark: &SnapshotMeta) -> Vec<u8> {
 pub(crate) fn save(
     disk: &dyn Disk,
     dir: &Path,
-    mark: &SnapshotMeta,
+    meta: &SnapshotMeta,
     bytes: &[u8],
 ) -> io::Result<()> {
-    let path = dir.join(mark.file_name());
+    let path = dir.join(meta.file_name());
     let temp = path.with_extension("tmp");
-    let header = header(mark);
+    let header = header(meta);
+
     let write = || {
         let file = disk.create(&temp)?;
         file.write_at(0, &header)?;
@@ -145,6 +147,7 @@ pub(crate) fn save(
         let _ = disk.remove(&temp);
         return Err(error);
     }
+
     disk.rename(&temp, &path)?;
     disk.sync_dir(dir)
 }
@@ -154,30 +157,34 @@ pub(crate) fn save(
 pub(crate) enum SnapshotLoadError {
     #[error("cannot be read: {0}")]
     Io(#[from] io::Error),
-    #[error("is corrupt at byte {offset}: {what}")]
-    Damaged { offset: u64, what: &'static str },
+    #[error("is corrupt at byte {offset}: {reason}")]
+    Damaged { offset: u64, reason: &'static str },
     #[error("was written by a newer version (format {0})")]
     Newer(u32),
 }
 
-/// Loads and verifies the snapshot described by `mark`, and returns its serialized state.
+/// Loads and verifies the snapshot described by `meta`, and returns its serialized state.
 pub(crate) fn load(
     disk: &dyn Disk,
     dir: &Path,
-    mark: &SnapshotMeta,
+    meta: &SnapshotMeta,
 ) -> Result<Vec<u8>, SnapshotLoadError> {
-    let damaged = |offset: usize, what| SnapshotLoadError::Damaged { offset: offset as u64, what };
-    let file = disk.open(&dir.join(mark.file_name()))?;
+    let damaged =
+        |offset: usize, reason| SnapshotLoadError::Damaged { offset: offset as u64, reason };
+    let file = disk.open(&dir.join(meta.file_name()))?;
     let mut bytes = disk::read_all(file.as_ref())?;
-    let mut from = FieldReader::new(&bytes);
-    if from.take(MAGIC.len()) != Ok(MAGIC) {
+
+    let mut reader = FieldReader::new(&bytes);
+    if reader.take(MAGIC.len()) != Ok(MAGIC) {
         return Err(damaged(0, "invalid snapshot magic number"));
     }
-    let short = |e: MalformedRecord| damaged(0, e.0);
-    let format = from.u32().map_err(short)?;
-    let length = from.u32().map_err(short)? as usize;
-    let crc = from.u32().map_err(short)?;
-    let fields = from.take(length).map_err(short)?;
+
+    let malformed = |e: MalformedRecord| damaged(0, e.0);
+    let format = reader.u32().map_err(malformed)?;
+    let length = reader.u32().map_err(malformed)? as usize;
+    let crc = reader.u32().map_err(malformed)?;
+    let fields = reader.take(length).map_err(malformed)?;
+
     let expected = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), fields);
     if crc != expected {
         return Err(damaged(16, "header checksum mismatch"));
@@ -185,18 +192,21 @@ pub(crate) fn load(
     if format != FORMAT {
         return Err(SnapshotLoadError::Newer(format));
     }
-    let found = SnapshotMeta::decode(&mut FieldReader::new(fields)).map_err(short)?;
-    if found != *mark {
-        return Err(damaged(PREFIX, "the metadata does not match the WAL"));
+
+    let stored = SnapshotMeta::decode(&mut FieldReader::new(fields)).map_err(malformed)?;
+    if stored != *meta {
+        return Err(damaged(PREFIX_BYTES, "the metadata does not match the WAL"));
     }
-    let body = PREFIX + length;
-    if bytes.len() as u64 != body as u64 + mark.bytes {
+
+    let body_offset = PREFIX_BYTES + length;
+    if bytes.len() as u64 != body_offset as u64 + meta.bytes {
         return Err(damaged(bytes.len(), "the size does not match the WAL"));
     }
-    if *blake3::hash(&bytes[body..]).as_bytes() != mark.digest {
-        return Err(damaged(body, "the digest of the contents does not match the WAL"));
+    if *blake3::hash(&bytes[body_offset..]).as_bytes() != meta.digest {
+        return Err(damaged(body_offset, "the digest of the contents does not match the WAL"));
     }
-    bytes.drain(..body);
+
+    bytes.drain(..body_offset);
     Ok(bytes)
 }
 
@@ -211,23 +221,24 @@ pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(PathBuf, boo
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PruneMode {
     /// All such files. Only safe when no snapshot is about to be recorded.
-    Unnamed,
+    Unrecorded,
     /// Only files older than the newest recorded snapshot. A newer one may have just been saved and
     /// be about to be recorded.
     Older,
 }
 
-/// Deletes snapshot files that are not in `kept`, which is ordered oldest first.
+/// Deletes snapshot files that are not in `recorded`, which is ordered oldest first.
 pub(crate) fn prune(
     disk: &dyn Disk,
     dir: &Path,
-    kept: &[SnapshotMeta],
-    which: PruneMode,
+    recorded: &[SnapshotMeta],
+    mode: PruneMode,
 ) -> io::Result<()> {
-    let newest = kept.last().map_or(0, |mark| mark.index);
+    let newest_index = recorded.last().map_or(0, |meta| meta.index);
     for (path, received, index) in files(disk, dir)? {
-        let is_named = kept.iter().any(|mark| (mark.received, mark.index) == (received, index));
-        if !is_named && (which == PruneMode::Unnamed || index < newest) {
+        let is_recorded =
+            recorded.iter().any(|meta| (meta.received, meta.index) == (received, index));
+        if !is_recorded && (mode == PruneMode::Unrecorded || index < newest_index) {
             disk.remove(&path)?;
         }
     }
@@ -244,10 +255,12 @@ mod tests {
         let (disk, dir) = (SimDisk::new(), Path::new("/peer"));
         disk.create_dir(dir).expect("a directory");
         let marks: Vec<SnapshotMeta> = [10, 20, 30, 40]
-            .map(|index| SnapshotMeta::of(index, 1, Members::with_only_voters(vec![7]), b"state"))
+            .map(|index| {
+                SnapshotMeta::for_state(index, 1, Members::with_only_voters(vec![7]), b"state")
+            })
             .into();
-        for mark in &marks {
-            save(&disk, dir, mark, b"state").expect("saved");
+        for meta in &marks {
+            save(&disk, dir, meta, b"state").expect("saved");
         }
         let left = || {
             let found = files(&disk, dir).expect("listed");
@@ -258,7 +271,7 @@ mod tests {
         assert_eq!(left(), [20, 30, 40]);
         assert_eq!(load(&disk, dir, &marks[3]).expect("it is there"), b"state");
         // At startup, no snapshot is about to be recorded.
-        prune(&disk, dir, &marks[1..3], PruneMode::Unnamed).expect("pruned");
+        prune(&disk, dir, &marks[1..3], PruneMode::Unrecorded).expect("pruned");
         assert_eq!(left(), [20, 30]);
     }
 }

@@ -13,46 +13,49 @@ use crate::{
 };
 
 /// Read size for verifying a file, in bytes.
-const PIECE: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 
 /// A local snapshot opened for another peer to download. It stays readable even if newer snapshots
 /// replace it.
 #[derive(Debug)]
 pub struct SnapshotFile {
     file: Box<dyn DiskFile>,
-    body: u64,
+    body_offset: u64,
     bytes: u64,
 }
 
 impl SnapshotFile {
-    /// Opens the snapshot described by `wanted`, if this peer still has it intact. Verifies the
+    /// Opens the snapshot described by `requested`, if this peer still has it intact. Verifies the
     /// whole file first, because the receiver would detect corruption only after a complete
     /// download.
-    pub(crate) fn open(disk: &dyn Disk, dir: &Path, wanted: &SnapshotMeta) -> io::Result<Self> {
+    pub(crate) fn open(disk: &dyn Disk, dir: &Path, requested: &SnapshotMeta) -> io::Result<Self> {
         // The requester's metadata always has `received` set, but the local file may be of either
         // kind.
         for received in [false, true] {
-            let mark = SnapshotMeta { received, ..wanted.clone() };
-            let header = snapshot::header(&mark);
-            let Ok(file) = disk.open(&dir.join(mark.file_name())) else { continue };
-            let mut found = vec![0; header.len()];
-            if file.read_at(0, &mut found).is_ok() && found == header {
-                let opened = Self { file, body: header.len() as u64, bytes: mark.bytes };
-                if opened.digest()? == mark.digest {
-                    return Ok(opened);
+            let meta = SnapshotMeta { received, ..requested.clone() };
+            let header = snapshot::header(&meta);
+            let Ok(file) = disk.open(&dir.join(meta.file_name())) else { continue };
+            let mut stored_header = vec![0; header.len()];
+            if file.read_at(0, &mut stored_header).is_ok() && stored_header == header {
+                let snapshot_file =
+                    Self { file, body_offset: header.len() as u64, bytes: meta.bytes };
+                if snapshot_file.digest()? == meta.digest {
+                    return Ok(snapshot_file);
                 }
             }
         }
-        let what = format!("the snapshot at index {} is missing or corrupt", wanted.index);
-        Err(io::Error::new(io::ErrorKind::NotFound, what))
+
+        let message = format!("the snapshot at index {} is missing or corrupt", requested.index);
+        Err(io::Error::new(io::ErrorKind::NotFound, message))
     }
 
     fn digest(&self) -> io::Result<[u8; 32]> {
-        let (mut hasher, mut at) = (blake3::Hasher::new(), 0);
-        while at < self.bytes {
-            let piece = self.read(at, PIECE)?;
-            hasher.update(&piece);
-            at += piece.len() as u64;
+        let mut hasher = blake3::Hasher::new();
+        let mut offset = 0;
+        while offset < self.bytes {
+            let chunk = self.read(offset, READ_CHUNK_BYTES)?;
+            hasher.update(&chunk);
+            offset += chunk.len() as u64;
         }
         Ok(*hasher.finalize().as_bytes())
     }
@@ -63,10 +66,10 @@ impl SnapshotFile {
     ///
     /// Fails on an I/O error. The data read is verified by the receiver.
     pub fn read(&self, offset: u64, count: usize) -> io::Result<Vec<u8>> {
-        let left = self.bytes.saturating_sub(offset);
-        let count = usize::try_from(left).map_or(count, |left| left.min(count));
+        let remaining = self.bytes.saturating_sub(offset);
+        let count = usize::try_from(remaining).map_or(count, |remaining| remaining.min(count));
         let mut bytes = vec![0; count];
-        self.file.read_at(self.body + offset, &mut bytes)?;
+        self.file.read_at(self.body_offset + offset, &mut bytes)?;
         Ok(bytes)
     }
 }
@@ -80,24 +83,24 @@ pub(crate) type InputCallback = Box<dyn Fn(RaftInput) + Send + Sync>;
 /// The partial file is kept, so a download of the same snapshot can [resume](Self::take_up), even
 /// after a restart.
 pub struct SnapshotDownload {
-    mark: SnapshotMeta,
+    meta: SnapshotMeta,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     file: Option<Box<dyn DiskFile>>,
-    body: u64,
-    arrived: u64,
-    digest: blake3::Hasher,
-    tell: InputCallback,
-    is_over: bool,
+    body_offset: u64,
+    received_bytes: u64,
+    hasher: blake3::Hasher,
+    send_input: InputCallback,
+    is_finished: bool,
     /// Whether the partial file is unusable or in the way, and must be deleted on drop.
-    is_broken: bool,
+    discard_on_drop: bool,
 }
 
 impl fmt::Debug for SnapshotDownload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SnapshotDownload")
-            .field("mark", &self.mark)
-            .field("arrived", &self.arrived)
+            .field("meta", &self.meta)
+            .field("received_bytes", &self.received_bytes)
             .finish_non_exhaustive()
     }
 }
@@ -124,14 +127,23 @@ pub enum DownloadError {
 
 impl SnapshotDownload {
     pub(crate) fn new(
-        mark: SnapshotMeta,
+        meta: SnapshotMeta,
         disk: Arc<dyn Disk>,
         dir: PathBuf,
-        tell: InputCallback,
+        send_input: InputCallback,
     ) -> Self {
-        let (file, digest) = (None, blake3::Hasher::new());
-        let (is_over, is_broken) = (false, false);
-        Self { mark, disk, dir, file, body: 0, arrived: 0, digest, tell, is_over, is_broken }
+        Self {
+            meta,
+            disk,
+            dir,
+            file: None,
+            body_offset: 0,
+            received_bytes: 0,
+            hasher: blake3::Hasher::new(),
+            send_input,
+            is_finished: false,
+            discard_on_drop: false,
+        }
     }
 
     /// Resumes from an earlier partial download of this snapshot, if there is one, and deletes
@@ -144,44 +156,56 @@ impl SnapshotDownload {
     ///
     /// Fails on an I/O error. The download then starts from the beginning.
     pub fn take_up(&mut self) -> io::Result<()> {
-        let (disk, own) = (self.disk.as_ref(), self.temp());
-        for part in snapshot::parts(disk, &self.dir)?.into_iter().filter(|part| *part != own) {
-            disk.remove(&part)?;
+        let disk = self.disk.as_ref();
+        let partial_path = self.temp_path();
+        for path in snapshot::partial_downloads(disk, &self.dir)?
+            .into_iter()
+            .filter(|path| *path != partial_path)
+        {
+            disk.remove(&path)?;
         }
-        let Ok(file) = disk.open(&own) else { return Ok(()) };
-        let header = snapshot::header(&self.mark);
-        let mut found = vec![0; header.len()];
-        if file.read_at(0, &mut found).is_err() || found != header {
+
+        let Ok(file) = disk.open(&partial_path) else { return Ok(()) };
+        let header = snapshot::header(&self.meta);
+        let mut stored_header = vec![0; header.len()];
+        if file.read_at(0, &mut stored_header).is_err() || stored_header != header {
             return Ok(());
         }
-        let body = header.len() as u64;
-        let there = (file.size()? - body).min(self.mark.bytes);
-        let (mut digest, mut read) = (blake3::Hasher::new(), 0);
-        while read < there {
-            let count = usize::try_from(there - read).map_or(PIECE, |left| left.min(PIECE));
-            let mut piece = vec![0; count];
-            file.read_at(body + read, &mut piece)?;
-            digest.update(&piece);
-            read += count as u64;
+
+        let body_offset = header.len() as u64;
+        let stored_bytes = (file.size()? - body_offset).min(self.meta.bytes);
+        let mut hasher = blake3::Hasher::new();
+        let mut offset = 0;
+        while offset < stored_bytes {
+            let count = usize::try_from(stored_bytes - offset)
+                .map_or(READ_CHUNK_BYTES, |remaining| remaining.min(READ_CHUNK_BYTES));
+            let mut chunk = vec![0; count];
+            file.read_at(body_offset + offset, &mut chunk)?;
+            hasher.update(&chunk);
+            offset += count as u64;
         }
-        (self.file, self.body, self.arrived, self.digest) = (Some(file), body, there, digest);
+
+        self.file = Some(file);
+        self.body_offset = body_offset;
+        self.received_bytes = stored_bytes;
+        self.hasher = hasher;
         Ok(())
     }
 
     /// Returns the metadata of the snapshot to download.
     pub fn mark(&self) -> &SnapshotMeta {
-        &self.mark
+        &self.meta
     }
 
     /// Returns the number of bytes received, which is the offset at which an interrupted transfer
     /// resumes.
     pub fn arrived(&self) -> u64 {
-        self.arrived
+        self.received_bytes
     }
 
     /// Returns whether all bytes have been received.
     pub fn is_whole(&self) -> bool {
-        self.arrived >= self.mark.bytes
+        self.received_bytes >= self.meta.bytes
     }
 
     /// Appends the next chunk. Blocks on disk I/O.
@@ -190,29 +214,31 @@ impl SnapshotDownload {
     ///
     /// Fails if the data exceeds the snapshot's size, or on an I/O error.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), DownloadError> {
-        let index = self.mark.index;
-        let written = match self.arrived + bytes.len() as u64 > self.mark.bytes {
-            true => Err(DownloadError::Damaged { index }),
-            false => self.write_file(bytes).map_err(|source| DownloadError::Io { index, source }),
+        let index = self.meta.index;
+        let result = if self.received_bytes + bytes.len() as u64 > self.meta.bytes {
+            Err(DownloadError::Damaged { index })
+        } else {
+            self.write_file(bytes).map_err(|source| DownloadError::Io { index, source })
         };
-        self.is_broken = written.is_err();
-        written
+        self.discard_on_drop = result.is_err();
+        result
     }
 
     fn write_file(&mut self, bytes: &[u8]) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,
             None => {
-                let header = snapshot::header(&self.mark);
-                let file = self.disk.create(&self.temp())?;
+                let header = snapshot::header(&self.meta);
+                let file = self.disk.create(&self.temp_path())?;
                 file.write_at(0, &header)?;
-                self.body = header.len() as u64;
+                self.body_offset = header.len() as u64;
                 self.file.insert(file)
             }
         };
-        file.write_at(self.body + self.arrived, bytes)?;
-        self.digest.update(bytes);
-        self.arrived += bytes.len() as u64;
+
+        file.write_at(self.body_offset + self.received_bytes, bytes)?;
+        self.hasher.update(bytes);
+        self.received_bytes += bytes.len() as u64;
         Ok(())
     }
 
@@ -223,40 +249,41 @@ impl SnapshotDownload {
     ///
     /// Fails if the size or digest does not match, or on an I/O error.
     pub fn finish(mut self) -> Result<(), DownloadError> {
-        let index = self.mark.index;
-        self.is_broken = true;
-        if !self.is_whole() || *self.digest.finalize().as_bytes() != self.mark.digest {
+        let index = self.meta.index;
+        self.discard_on_drop = true;
+        if !self.is_whole() || *self.hasher.finalize().as_bytes() != self.meta.digest {
             return Err(DownloadError::Damaged { index });
         }
-        self.keep().map_err(|source| DownloadError::Io { index, source })?;
-        self.is_over = true;
-        (self.tell)(RaftInput::SnapshotReceived { index });
+
+        self.persist().map_err(|source| DownloadError::Io { index, source })?;
+        self.is_finished = true;
+        (self.send_input)(RaftInput::SnapshotReceived { index });
         Ok(())
     }
 
-    fn keep(&mut self) -> io::Result<()> {
+    fn persist(&mut self) -> io::Result<()> {
         // Create the file even if the state is empty.
         self.write_file(&[])?;
         if let Some(file) = &self.file {
             file.sync()?;
         }
-        self.disk.rename(&self.temp(), &self.dir.join(self.mark.file_name()))?;
+        self.disk.rename(&self.temp_path(), &self.dir.join(self.meta.file_name()))?;
         self.disk.sync_dir(&self.dir)
     }
 
-    fn temp(&self) -> PathBuf {
-        self.dir.join(self.mark.file_name()).with_extension("tmp")
+    fn temp_path(&self) -> PathBuf {
+        self.dir.join(self.meta.file_name()).with_extension("tmp")
     }
 }
 
 impl Drop for SnapshotDownload {
     fn drop(&mut self) {
-        if !self.is_over {
-            if self.file.take().is_some() && self.is_broken {
+        if !self.is_finished {
+            if self.file.take().is_some() && self.discard_on_drop {
                 // Best effort: the next download removes any leftover.
-                let _ = self.disk.remove(&self.temp());
+                let _ = self.disk.remove(&self.temp_path());
             }
-            (self.tell)(RaftInput::SnapshotLost { index: self.mark.index });
+            (self.send_input)(RaftInput::SnapshotLost { index: self.meta.index });
         }
     }
 }
@@ -274,26 +301,26 @@ mod tests {
         let (disk, dir) = (SimDisk::new(), PathBuf::from("/peer"));
         disk.create_dir(&dir).expect("a directory");
         let bytes: Vec<u8> = (0..10_000_u32).map(|n| (n * 7) as u8).collect();
-        let mark = SnapshotMeta::of(40, 3, Members::with_only_voters(vec![1, 2]), &bytes);
-        (disk, dir, mark, bytes)
+        let meta = SnapshotMeta::for_state(40, 3, Members::with_only_voters(vec![1, 2]), &bytes);
+        (disk, dir, meta, bytes)
     }
 
-    fn download(disk: &SimDisk, dir: &Path, mark: &SnapshotMeta) -> (SnapshotDownload, Told) {
-        let (told, mark) = (Told::default(), SnapshotMeta { received: true, ..mark.clone() });
+    fn download(disk: &SimDisk, dir: &Path, meta: &SnapshotMeta) -> (SnapshotDownload, Told) {
+        let (told, meta) = (Told::default(), SnapshotMeta { received: true, ..meta.clone() });
         let inputs = told.clone();
         let tell = Box::new(move |input: RaftInput| {
             inputs.lock().expect("no panic").push(format!("{input:?}"));
         });
-        (SnapshotDownload::new(mark, Arc::new(disk.clone()), dir.to_owned(), tell), told)
+        (SnapshotDownload::new(meta, Arc::new(disk.clone()), dir.to_owned(), tell), told)
     }
 
     #[test]
     fn f19_snapshot_transfers_intact_in_chunks() {
-        let (disk, dir, mark, bytes) = setting();
-        snapshot::save(&disk, &dir, &mark, &bytes).expect("saved");
+        let (disk, dir, meta, bytes) = setting();
+        snapshot::save(&disk, &dir, &meta, &bytes).expect("saved");
         let to = PathBuf::from("/other");
         disk.create_dir(&to).expect("a directory");
-        let (mut incoming, told) = download(&disk, &to, &mark);
+        let (mut incoming, told) = download(&disk, &to, &meta);
         while !incoming.is_whole() {
             // Reopen the file for each chunk, as if the connection had been lost.
             let file = SnapshotFile::open(&disk, &dir, incoming.mark()).expect("it is there");
@@ -306,17 +333,17 @@ mod tests {
         assert_eq!(*told.lock().expect("no panic"), ["SnapshotReceived { index: 40 }"]);
         assert_eq!(snapshot::load(&disk, &to, &received).expect("it loads"), bytes);
         // A received snapshot can be served to other peers.
-        let again = SnapshotFile::open(&disk, &to, &mark).expect("it is there");
+        let again = SnapshotFile::open(&disk, &to, &meta).expect("it is there");
         assert_eq!(again.read(9_990, 3_000).expect("read"), bytes[9_990..]);
         assert!(again.read(10_000, 10).expect("read").is_empty());
     }
 
     #[test]
     fn f19_interrupted_snapshot_transfer_resumes() {
-        let (disk, dir, mark, bytes) = setting();
-        let older = SnapshotMeta { index: 30, ..mark.clone() };
-        for (mark, count) in [(&older, 500), (&mark, 6_000)] {
-            let (mut incoming, told) = download(&disk, &dir, mark);
+        let (disk, dir, meta, bytes) = setting();
+        let older = SnapshotMeta { index: 30, ..meta.clone() };
+        for (meta, count) in [(&older, 500), (&meta, 6_000)] {
+            let (mut incoming, told) = download(&disk, &dir, meta);
             incoming.take_up().expect("the disk works");
             incoming.write(&bytes[..count]).expect("written");
             drop(incoming);
@@ -328,7 +355,7 @@ mod tests {
         let part = rotten.files().remove(0).0;
         rotten.flip(&part, 5_000, 1).expect("it is that long");
         for (disk, is_whole) in [(disk, true), (rotten, false)] {
-            let (mut incoming, _) = download(&disk, &dir, &mark);
+            let (mut incoming, _) = download(&disk, &dir, &meta);
             incoming.take_up().expect("the disk works");
             assert_eq!(incoming.arrived(), 6_000);
             incoming.write(&bytes[6_000..]).expect("written");
@@ -341,7 +368,7 @@ mod tests {
 
     #[test]
     fn f19_damaged_truncated_or_oversized_snapshot_download_is_discarded() {
-        let (disk, dir, mark, bytes) = setting();
+        let (disk, dir, meta, bytes) = setting();
         let mut wrong = bytes.clone();
         wrong[77] ^= 1;
         for (pieces, is_refused_early) in [
@@ -349,7 +376,7 @@ mod tests {
             (vec![bytes[..9_999].to_vec()], false),
             (vec![bytes, vec![0]], true),
         ] {
-            let (mut incoming, told) = download(&disk, &dir, &mark);
+            let (mut incoming, told) = download(&disk, &dir, &meta);
             let written: Result<Vec<()>, _> =
                 pieces.iter().map(|piece| incoming.write(piece)).collect();
             assert_eq!(written.is_err(), is_refused_early);

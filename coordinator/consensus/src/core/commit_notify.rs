@@ -17,21 +17,26 @@ pub(super) struct CommitNotifier(BTreeMap<u64, u64>);
 
 impl CommitNotifier {
     /// Records the commit index carried by an outgoing message.
-    pub(super) fn by(&mut self, message: &Message) {
+    pub(super) fn record_sent(&mut self, message: &Message) {
         self.0.insert(message.to, message.commit);
     }
 
     /// Returns the actively replicating followers that may not know the current commit index. Empty
     /// unless this peer is the leader.
-    pub(super) fn lack<'a>(&'a self, raft: &'a Raft<LogTail>) -> impl Iterator<Item = u64> + 'a {
-        let leads = raft.state == StateRole::Leader;
-        let (own, commit) = (raft.id, raft.raft_log.committed);
-        let others = raft.prs().iter().filter(move |(id, _)| leads && **id != own);
-        let following = others.filter(|(_, progress)| {
+    pub(super) fn uninformed_followers<'a>(
+        &'a self,
+        raft: &'a Raft<LogTail>,
+    ) -> impl Iterator<Item = u64> + 'a {
+        let is_leader = raft.state == StateRole::Leader;
+        let local_id = raft.id;
+        let commit = raft.raft_log.committed;
+
+        let followers = raft.prs().iter().filter(move |(id, _)| is_leader && **id != local_id);
+        let replicating = followers.filter(|(_, progress)| {
             progress.state == ProgressState::Replicate && !progress.is_paused()
         });
-        following
+        replicating
             .map(|(id, _)| *id)
-            .filter(move |id| self.0.get(id).is_none_or(|told| *told < commit))
+            .filter(move |id| self.0.get(id).is_none_or(|sent_commit| *sent_commit < commit))
     }
 }

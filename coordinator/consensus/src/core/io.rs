@@ -256,7 +256,7 @@ pub struct RaftOutputs {
     /// Items to apply in order. Acknowledge them with [`RaftInput::Applied`].
     pub apply: Vec<ApplyItem>,
     /// Responses to deliver to proposers and readers.
-    pub answers: Vec<RaftResponse>,
+    pub responses: Vec<RaftResponse>,
     /// A snapshot to download from the given peer. Report the result with
     /// [`RaftInput::SnapshotReceived`] or [`RaftInput::SnapshotLost`].
     pub fetch_snapshot: Option<(PeerId, SnapshotMeta)>,
@@ -278,11 +278,13 @@ impl RaftOutputs {
     /// Such a message is dropped, and raft-rs resends the entries when it learns of the gap.
     pub(super) fn send_append(&mut self, mut message: Message, bytes_max: u64) {
         let entries = message.take_entries();
-        let follows = |first: &Entry| first.index == message.index + 1;
-        if !entries.first().is_none_or(follows) {
+        let is_contiguous = |first: &Entry| first.index == message.index + 1;
+        if !entries.first().is_none_or(is_contiguous) {
             return;
         }
-        let (mut piece, mut bytes) = (message.clone(), 0);
+
+        let mut piece = message.clone();
+        let mut bytes = 0;
         for entry in entries {
             bytes += entry.data.len();
             if bytes as u64 > bytes_max && !piece.entries.is_empty() {
@@ -300,10 +302,15 @@ impl RaftOutputs {
         // Encoding fails only if a required field is missing, and Raft messages have no required
         // fields.
         if let Ok(bytes) = message.write_to_bytes() {
-            let names_snapshot = message.has_snapshot();
-            let brings_entries = message.get_msg_type() == MessageType::MsgAppend;
+            let offers_snapshot = message.has_snapshot();
+            let is_append = message.get_msg_type() == MessageType::MsgAppend;
             let to = PeerId(message.to);
-            self.messages.push(OutboundMessage { to, bytes, names_snapshot, brings_entries });
+            self.messages.push(OutboundMessage {
+                to,
+                bytes,
+                names_snapshot: offers_snapshot,
+                brings_entries: is_append,
+            });
         }
     }
 }

@@ -38,20 +38,22 @@ const ROUND_TICKS: u64 = 20;
 /// The leader's state for membership changes in progress.
 #[derive(Debug)]
 pub(super) struct MembershipTracker {
+    /// Ticks since startup.
     now: u64,
     /// Index of the last change, and the tick at which it was committed.
-    last: (u64, u64),
+    last_change: (u64, u64),
     promote_ticks: u64,
     learners: BTreeMap<u64, CatchUpRound>,
     /// Whether two voters are allowed, although such a cluster tolerates no failure.
-    allows_two: bool,
+    allows_two_voters: bool,
 }
 
-/// A learner's catch-up progress. It must reach `goal` within the round, and then gets a new goal.
+/// A learner's catch-up progress. It must reach `goal_index` within the round, and then gets a new
+/// goal.
 #[derive(Debug, Clone, Copy)]
 struct CatchUpRound {
-    goal: u64,
-    begun: u64,
+    goal_index: u64,
+    started_at: u64,
     /// The tick since which the learner has reached every goal in time.
     kept_up_since: u64,
 }
@@ -59,17 +61,17 @@ struct CatchUpRound {
 impl MembershipTracker {
     pub(super) fn new(promote_ticks: u64) -> Self {
         let learners = BTreeMap::new();
-        Self { now: 0, last: (0, 0), promote_ticks, learners, allows_two: false }
+        Self { now: 0, last_change: (0, 0), promote_ticks, learners, allows_two_voters: false }
     }
 
     /// Sets whether a cluster of two voters is allowed.
     pub(super) fn allow_two(&mut self, allows: bool) {
-        self.allows_two = allows;
+        self.allows_two_voters = allows;
     }
 
     /// Records a committed change, which delays the next one.
-    pub(super) fn changed(&mut self, index: u64) {
-        self.last = (index, self.now);
+    pub(super) fn record_committed_change(&mut self, index: u64) {
+        self.last_change = (index, self.now);
     }
 
     /// Validates `change` and proposes it under the proposal ID `id`.
@@ -81,9 +83,9 @@ impl MembershipTracker {
         id: u64,
         change: MembershipChange,
     ) -> Result<(), ProposeError> {
-        let (own, leads) = (raw.raft.id, raw.raft.state == StateRole::Leader);
-        if leads {
-            let refuse = |why| Err(ProposeError::Membership { why });
+        let local_id = raw.raft.id;
+        if raw.raft.state == StateRole::Leader {
+            let refuse = |reason| Err(ProposeError::Membership { why: reason });
             match change {
                 MembershipChange::Add(PeerId(0)) => return refuse("0 is not a valid peer ID"),
                 MembershipChange::Add(peer) if members.has(peer) => {
@@ -92,35 +94,36 @@ impl MembershipTracker {
                 MembershipChange::Remove(peer) if !members.has(peer) => {
                     return refuse("the peer is not a member");
                 }
-                MembershipChange::Remove(peer) if peer.0 == own => {
+                MembershipChange::Remove(peer) if peer.0 == local_id => {
                     return refuse("the leader cannot remove itself; transfer leadership first");
                 }
                 MembershipChange::Add(_) | MembershipChange::Remove(_) => {}
             }
         }
+
         let steps = match change {
             MembershipChange::Add(peer) => vec![(ConfChangeType::AddLearnerNode, peer.0)],
-            MembershipChange::Remove(peer) => self.removal(members, own, peer.0),
+            MembershipChange::Remove(peer) => self.removal_steps(members, local_id, peer.0),
         };
-        self.change(raw, members, &steps)?;
-        proposals.proposed(raw, id);
+        self.propose_steps(raw, members, &steps)?;
+        proposals.track_last_entry(raw, id);
         Ok(())
     }
 
-    /// Returns the steps that remove `peer` from a cluster led by `own`. If two voters would remain
-    /// and that is not allowed, only `own` stays a voter.
-    fn removal(&self, members: &Members, own: u64, peer: u64) -> Vec<ConfChangeStep> {
+    /// Returns the steps that remove `peer` from a cluster led by `leader_id`. If two voters would
+    /// remain and that is not allowed, only `leader_id` stays a voter.
+    fn removal_steps(&self, members: &Members, leader_id: u64, peer: u64) -> Vec<ConfChangeStep> {
         let mut steps = vec![(ConfChangeType::RemoveNode, peer)];
-        if members.voters.len() == 3 && members.voters.contains(&peer) && !self.allows_two {
-            let other = members.voters.iter().find(|id| **id != own && **id != peer);
-            steps.extend(other.map(|other| (ConfChangeType::AddLearnerNode, *other)));
+        if members.voters.len() == 3 && members.voters.contains(&peer) && !self.allows_two_voters {
+            let follower = members.voters.iter().find(|id| **id != leader_id && **id != peer);
+            steps.extend(follower.map(|follower| (ConfChangeType::AddLearnerNode, *follower)));
         }
         steps
     }
 
     /// Proposes a membership change. Several steps enter joint consensus, and a later call with no
     /// steps leaves it.
-    fn change(
+    fn propose_steps(
         &self,
         raw: &mut RawNode<LogTail>,
         members: &Members,
@@ -130,11 +133,15 @@ impl MembershipTracker {
             return Err(ProposeError::not_leader(raw.raft.leader_id));
         }
         // Check first, because raft-rs replaces a change that it rejects with an empty entry.
-        let is_next = members.is_joint_consensus() == steps.is_empty();
-        if raw.raft.has_pending_conf() || !is_next || !self.is_last_change_settled(raw, members) {
+        let is_expected_phase = members.is_joint_consensus() == steps.is_empty();
+        if raw.raft.has_pending_conf()
+            || !is_expected_phase
+            || !self.is_last_change_settled(raw, members)
+        {
             return Err(ProposeError::Busy);
         }
-        let proposed = match *steps {
+
+        let result = match *steps {
             [(kind, peer)] => {
                 let mut change = ConfChange { node_id: peer, ..ConfChange::default() };
                 change.set_change_type(kind);
@@ -145,30 +152,35 @@ impl MembershipTracker {
                 if !steps.is_empty() {
                     change.set_transition(ConfChangeTransition::Explicit);
                 }
-                change.set_changes(steps.iter().map(single).collect::<Vec<_>>().into());
+                change.set_changes(steps.iter().map(step_to_raft).collect::<Vec<_>>().into());
                 raw.propose_conf_change(Vec::new(), change)
             }
         };
-        proposed.map_err(|_| ProposeError::Busy)
+        result.map_err(|_| ProposeError::Busy)
     }
 
     /// Returns whether a majority knows that the last change is committed and the minimum interval
     /// has passed.
     fn is_last_change_settled(&self, raw: &RawNode<LogTail>, members: &Members) -> bool {
-        let (index, at) = self.last;
+        let (index, committed_at) = self.last_change;
         if index == 0 || (members.voters.len() < 2 && !members.is_joint_consensus()) {
             return true;
         }
-        let knows = |id: &&u64| {
+
+        let knows_commit = |id: &&u64| {
             **id == raw.raft.id
-                || raw.raft.prs().get(**id).is_some_and(|known| known.committed_index >= index)
+                || raw
+                    .raft
+                    .prs()
+                    .get(**id)
+                    .is_some_and(|progress| progress.committed_index >= index)
         };
-        let most_know = |voters: &[u64]| {
-            voters.is_empty() || voters.iter().filter(knows).count() * 2 > voters.len()
+        let majority_knows = |voters: &[u64]| {
+            voters.is_empty() || voters.iter().filter(knows_commit).count() * 2 > voters.len()
         };
-        self.now >= at + CHANGE_INTERVAL_TICKS
-            && most_know(&members.voters)
-            && most_know(&members.voters_outgoing)
+        self.now >= committed_at + CHANGE_INTERVAL_TICKS
+            && majority_knows(&members.voters)
+            && majority_knows(&members.voters_outgoing)
     }
 
     /// Advances one tick. Leaves joint consensus when possible, and promotes learners that have
@@ -179,49 +191,56 @@ impl MembershipTracker {
             self.learners.clear();
             return;
         }
+
         if members.is_joint_consensus() {
             // Retried at every tick until it succeeds.
-            let _ = self.change(raw, members, &[]);
+            let _ = self.propose_steps(raw, members, &[]);
         }
+
         self.learners.retain(|id, _| members.learners.contains(id));
-        let (now, last) = (self.now, raw.raft.raft_log.last_index());
-        let mut due = Vec::new();
+        let now = self.now;
+        let last_index = raw.raft.raft_log.last_index();
+        let mut caught_up = Vec::new();
         for id in &members.learners {
             let matched = raw.raft.prs().get(*id).map_or(0, |progress| progress.matched);
-            let new = CatchUpRound { goal: last, begun: now, kept_up_since: now };
-            let round = self.learners.entry(*id).or_insert(new);
-            if matched >= round.goal {
-                (round.goal, round.begun) = (last, now);
-            } else if now > round.begun + ROUND_TICKS {
-                *round = new;
+            let new_round =
+                CatchUpRound { goal_index: last_index, started_at: now, kept_up_since: now };
+            let round = self.learners.entry(*id).or_insert(new_round);
+            if matched >= round.goal_index {
+                round.goal_index = last_index;
+                round.started_at = now;
+            } else if now > round.started_at + ROUND_TICKS {
+                *round = new_round;
             }
+
             // A learner also qualifies in mid-round, because two learners rarely reach their goals
             // at the same tick.
             if now >= round.kept_up_since + self.promote_ticks {
-                due.push(*id);
+                caught_up.push(*id);
             }
         }
-        let promoted = self.promoted(members, &due);
+
+        let promoted = self.select_for_promotion(members, &caught_up);
         let steps: Vec<ConfChangeStep> =
             promoted.iter().map(|id| (ConfChangeType::AddNode, *id)).collect();
-        if !steps.is_empty() && self.change(raw, members, &steps).is_ok() {
+        if !steps.is_empty() && self.propose_steps(raw, members, &steps).is_ok() {
             let peers: Vec<PeerId> = promoted.iter().copied().map(PeerId).collect();
             tracing::info!(?peers, "promoting caught-up learners to voters");
         }
     }
 
-    /// Selects which of the `due` learners to promote next.
-    fn promoted<'a>(&self, members: &Members, due: &'a [u64]) -> &'a [u64] {
-        match (members.voters.len(), due) {
-            (1, [_, _, ..]) => &due[..2],
-            (1, _) if !self.allows_two => &[],
-            _ => &due[..due.len().min(1)],
+    /// Selects which of the `caught_up` learners to promote next.
+    fn select_for_promotion<'a>(&self, members: &Members, caught_up: &'a [u64]) -> &'a [u64] {
+        match (members.voters.len(), caught_up) {
+            (1, [_, _, ..]) => &caught_up[..2],
+            (1, _) if !self.allows_two_voters => &[],
+            _ => &caught_up[..caught_up.len().min(1)],
         }
     }
 }
 
-fn single(&(kind, peer): &ConfChangeStep) -> ConfChangeSingle {
-    let mut single = ConfChangeSingle { node_id: peer, ..ConfChangeSingle::default() };
-    single.set_change_type(kind);
-    single
+fn step_to_raft(&(kind, peer): &ConfChangeStep) -> ConfChangeSingle {
+    let mut change = ConfChangeSingle { node_id: peer, ..ConfChangeSingle::default() };
+    change.set_change_type(kind);
+    change
 }

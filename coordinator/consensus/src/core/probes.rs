@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use raft::eraftpb::Message;
 
 /// Probes with at most this many bytes of entries are not throttled.
-const SMALL_BYTES: usize = 16 << 10;
+const UNTHROTTLED_BYTES_MAX: usize = 16 << 10;
 /// Assumed link speed: 0.5 Mbit/s with 50 ms ticks.
 const BYTES_PER_TICK: u64 = 3_200;
 
@@ -19,30 +19,35 @@ pub(super) struct ProbeThrottle(BTreeMap<u64, SentProbe>);
 #[derive(Debug)]
 struct SentProbe {
     /// The term in which the probe was sent, and the index preceding its entries.
-    place: (u64, u64),
+    position: (u64, u64),
     /// The tick until which the probe may still be in flight.
-    until: u64,
+    in_flight_until: u64,
 }
 
 impl ProbeThrottle {
     /// Returns whether `message` duplicates a probe that is still in flight. If not, records a
     /// large message as in flight.
-    pub(super) fn is_under_way(&mut self, message: &Message, tick: u64) -> bool {
+    pub(super) fn is_in_flight(&mut self, message: &Message, tick: u64) -> bool {
         let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
-        let place = (message.term, message.index);
-        if bytes <= SMALL_BYTES {
+        let position = (message.term, message.index);
+        if bytes <= UNTHROTTLED_BYTES_MAX {
             return false;
         }
-        if self.0.get(&message.to).is_some_and(|last| last.place == place && tick < last.until) {
+        if self
+            .0
+            .get(&message.to)
+            .is_some_and(|last| last.position == position && tick < last.in_flight_until)
+        {
             return true;
         }
-        let until = tick + bytes as u64 / BYTES_PER_TICK;
-        self.0.insert(message.to, SentProbe { place, until });
+
+        let in_flight_until = tick + bytes as u64 / BYTES_PER_TICK;
+        self.0.insert(message.to, SentProbe { position, in_flight_until });
         false
     }
 
     /// Forgets the in-flight probe to `peer` after a delivery failure.
-    pub(super) fn lost(&mut self, peer: u64) {
+    pub(super) fn forget(&mut self, peer: u64) {
         self.0.remove(&peer);
     }
 }
@@ -62,13 +67,13 @@ mod tests {
     fn f16_large_entry_is_not_resent_while_in_flight() {
         let mut probes = ProbeThrottle::default();
         let large = probe(7, 320_000);
-        assert!(!probes.is_under_way(&large, 10));
-        assert!(probes.is_under_way(&large, 12) && probes.is_under_way(&large, 109));
-        assert!(!probes.is_under_way(&large, 110), "it may be lost by now");
-        assert!(!probes.is_under_way(&probe(6, 320_000), 111), "the peer wants another one");
-        probes.lost(2);
-        assert!(!probes.is_under_way(&probe(6, 320_000), 112), "its way broke");
+        assert!(!probes.is_in_flight(&large, 10));
+        assert!(probes.is_in_flight(&large, 12) && probes.is_in_flight(&large, 109));
+        assert!(!probes.is_in_flight(&large, 110), "it may be lost by now");
+        assert!(!probes.is_in_flight(&probe(6, 320_000), 111), "the peer wants another one");
+        probes.forget(2);
+        assert!(!probes.is_in_flight(&probe(6, 320_000), 112), "its way broke");
         let small = probe(7, 1_000);
-        assert!(!probes.is_under_way(&small, 113) && !probes.is_under_way(&small, 113));
+        assert!(!probes.is_in_flight(&small, 113) && !probes.is_in_flight(&small, 113));
     }
 }

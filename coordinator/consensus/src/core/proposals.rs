@@ -32,23 +32,24 @@ impl ProposalTracker {
         if data.is_empty() || data.len() > limit {
             return Err(ProposeError::TooLarge { bytes: data.len(), limit });
         }
+
         // The only remaining causes of failure are the limit on uncommitted bytes and a leadership
         // transfer in progress.
         raw.propose(Vec::new(), data).map_err(|_| ProposeError::Busy)?;
-        self.proposed(raw, id);
+        self.track_last_entry(raw, id);
         Ok(())
     }
 
     /// Records that the last log entry belongs to proposal `id`.
-    pub(super) fn proposed(&mut self, raw: &RawNode<LogTail>, id: u64) {
+    pub(super) fn track_last_entry(&mut self, raw: &RawNode<LogTail>, id: u64) {
         self.term = raw.raft.term;
         self.pending.insert(raw.raft.raft_log.last_index(), (self.term, id));
     }
 
     /// Removes and returns the ID of the local proposal that created this committed entry, if any.
-    pub(super) fn committed(&mut self, index: u64, term: u64) -> Option<u64> {
-        let (proposed_in, id) = self.pending.remove(&index)?;
-        (proposed_in == term).then_some(id)
+    pub(super) fn take_committed(&mut self, index: u64, term: u64) -> Option<u64> {
+        let (proposal_term, id) = self.pending.remove(&index)?;
+        (proposal_term == term).then_some(id)
     }
 
     /// Fails all pending proposals with `Unknown` if this peer has lost leadership or leads in a
@@ -56,14 +57,15 @@ impl ProposalTracker {
     pub(super) fn fail_if_deposed(
         &mut self,
         term: u64,
-        leads: bool,
-        answers: &mut Vec<RaftResponse>,
+        is_leader: bool,
+        responses: &mut Vec<RaftResponse>,
     ) {
-        if leads && term == self.term {
+        if is_leader && term == self.term {
             return;
         }
+
         let failed = std::mem::take(&mut self.pending).into_values();
-        answers.extend(
+        responses.extend(
             failed.map(|(_, id)| RaftResponse::Refused { id, error: ProposeError::Unknown }),
         );
     }

@@ -19,23 +19,25 @@ pub(super) struct ReadIndexQueue {
     peer: u64,
     incarnation: u64,
     election_ticks: u64,
-    counter: u64,
+    /// Sequence number of the last request.
+    sequence: u64,
+    /// Ticks since startup.
     now: u64,
     /// Reads not yet covered by a request, as (read ID, arrival tick).
     waiting: VecDeque<(u64, u64)>,
-    /// Outstanding requests by counter. A response also confirms all earlier requests.
-    asked: BTreeMap<u64, ReadIndexRequest>,
+    /// Outstanding requests by sequence number. A response also confirms all earlier requests.
+    in_flight: BTreeMap<u64, ReadIndexRequest>,
     /// Whether a request has had no response for an election timeout and should be retried. A
     /// message may have been lost, or the link has high latency.
-    is_late: bool,
-    count: usize,
+    needs_retry: bool,
+    read_count: usize,
     term: u64,
 }
 
 #[derive(Debug)]
 struct ReadIndexRequest {
     reads: Vec<(u64, u64)>,
-    at: u64,
+    sent_at: u64,
 }
 
 impl ReadIndexQueue {
@@ -44,22 +46,22 @@ impl ReadIndexQueue {
             peer,
             incarnation,
             election_ticks: election_ticks as u64,
-            counter: 0,
+            sequence: 0,
             now: 0,
             waiting: VecDeque::new(),
-            asked: BTreeMap::new(),
-            is_late: false,
-            count: 0,
+            in_flight: BTreeMap::new(),
+            needs_retry: false,
+            read_count: 0,
             term: 0,
         }
     }
 
-    pub(super) fn add(&mut self, id: u64, answers: &mut Vec<RaftResponse>) {
-        if self.count >= READS_MAX {
-            answers.push(RaftResponse::ReadRefused { id, error: ReadError::Busy });
+    pub(super) fn add(&mut self, id: u64, responses: &mut Vec<RaftResponse>) {
+        if self.read_count >= READS_MAX {
+            responses.push(RaftResponse::ReadRefused { id, error: ReadError::Busy });
             return;
         }
-        self.count += 1;
+        self.read_count += 1;
         self.waiting.push_back((id, self.now));
     }
 
@@ -68,76 +70,81 @@ impl ReadIndexQueue {
     /// raft-rs silently drops the request while the leader is new or unknown, so it is held back
     /// until then. It is retried when the term changes or no response arrives. A response to an
     /// earlier attempt still counts, because on a high-latency link it arrives after the retry.
-    pub(super) fn ask(&mut self, raw: &mut RawNode<LogTail>) {
+    pub(super) fn send_request(&mut self, raw: &mut RawNode<LogTail>) {
         let raft = &raw.raft;
         if raft.term != self.term {
             self.term = raft.term;
-            let lost = std::mem::take(&mut self.asked).into_values();
-            self.waiting.extend(lost.flat_map(|question| question.reads));
+            let stale_requests = std::mem::take(&mut self.in_flight).into_values();
+            self.waiting.extend(stale_requests.flat_map(|request| request.reads));
         }
-        let heard = has_committed_in_own_term(raw)
+
+        let has_ready_leader = has_committed_in_own_term(raw)
             || (raft.state == StateRole::Follower && raft.leader_id != 0);
-        if !heard || (self.waiting.is_empty() && !self.is_late) {
+        if !has_ready_leader || (self.waiting.is_empty() && !self.needs_retry) {
             return;
         }
-        self.is_late = false;
-        self.counter += 1;
+
+        self.needs_retry = false;
+        self.sequence += 1;
         let reads = std::mem::take(&mut self.waiting).into();
-        self.asked.insert(self.counter, ReadIndexRequest { reads, at: self.now });
-        raw.read_index(self.context(self.counter));
+        self.in_flight.insert(self.sequence, ReadIndexRequest { reads, sent_at: self.now });
+        raw.read_index(self.context(self.sequence));
     }
 
     pub(super) fn complete_confirmed_reads(
         &mut self,
         states: Vec<ReadState>,
-        answers: &mut Vec<RaftResponse>,
+        responses: &mut Vec<RaftResponse>,
     ) {
         for state in states {
-            let Some(counter) = self.read_context_counter(&state.request_ctx) else { continue };
-            let later = self.asked.split_off(&(counter + 1));
+            let Some(sequence) = self.parse_context_sequence(&state.request_ctx) else { continue };
+            let unconfirmed = self.in_flight.split_off(&(sequence + 1));
+            let confirmed = std::mem::replace(&mut self.in_flight, unconfirmed);
+
             let index = state.index;
-            for (id, _) in
-                std::mem::replace(&mut self.asked, later).into_values().flat_map(|q| q.reads)
-            {
-                self.count -= 1;
-                answers.push(RaftResponse::ReadAt { id, index });
+            for (id, _) in confirmed.into_values().flat_map(|request| request.reads) {
+                self.read_count -= 1;
+                responses.push(RaftResponse::ReadAt { id, index });
             }
         }
     }
 
-    pub(super) fn tick(&mut self, answers: &mut Vec<RaftResponse>) {
+    pub(super) fn tick(&mut self, responses: &mut Vec<RaftResponse>) {
         self.now += 1;
-        let unheard = self.now.saturating_sub(self.election_ticks);
-        for question in self.asked.values_mut().filter(|question| question.at < unheard) {
-            question.at = self.now;
-            self.is_late = true;
+        let retry_cutoff = self.now.saturating_sub(self.election_ticks);
+        for request in self.in_flight.values_mut().filter(|request| request.sent_at < retry_cutoff)
+        {
+            request.sent_at = self.now;
+            self.needs_retry = true;
         }
-        let oldest = self.now.saturating_sub(READ_TIMEOUT_TICKS);
-        let mut refused = 0;
-        let mut waits = |(id, since): &(u64, u64)| {
-            let late = *since < oldest;
-            if late {
-                refused += 1;
-                answers.push(RaftResponse::ReadRefused { id: *id, error: ReadError::Timeout });
+
+        let timeout_cutoff = self.now.saturating_sub(READ_TIMEOUT_TICKS);
+        let mut expired_count = 0;
+        let mut keep_or_expire = |(id, arrived_at): &(u64, u64)| {
+            let is_expired = *arrived_at < timeout_cutoff;
+            if is_expired {
+                expired_count += 1;
+                responses.push(RaftResponse::ReadRefused { id: *id, error: ReadError::Timeout });
             }
-            !late
+            !is_expired
         };
-        self.asked.values_mut().for_each(|question| question.reads.retain(&mut waits));
-        self.waiting.retain(waits);
-        self.count -= refused;
-        self.asked.retain(|_, question| !question.reads.is_empty());
-        self.is_late &= !self.asked.is_empty();
+        self.in_flight.values_mut().for_each(|request| request.reads.retain(&mut keep_or_expire));
+        self.waiting.retain(keep_or_expire);
+
+        self.read_count -= expired_count;
+        self.in_flight.retain(|_, request| !request.reads.is_empty());
+        self.needs_retry &= !self.in_flight.is_empty();
     }
 
     /// Builds a request context that is unique across peers and restarts, so that a late response
     /// is never matched to another request.
-    fn context(&self, counter: u64) -> Vec<u8> {
-        [self.peer, self.incarnation, counter].iter().flat_map(|n| n.to_le_bytes()).collect()
+    fn context(&self, sequence: u64) -> Vec<u8> {
+        [self.peer, self.incarnation, sequence].iter().flat_map(|n| n.to_le_bytes()).collect()
     }
 
-    fn read_context_counter(&self, context: &[u8]) -> Option<u64> {
-        let (prefix, counter) = context.split_at_checked(16)?;
-        let counter = u64::from_le_bytes(counter.try_into().ok()?);
-        (prefix == &self.context(counter)[..16]).then_some(counter)
+    fn parse_context_sequence(&self, context: &[u8]) -> Option<u64> {
+        let (prefix, sequence) = context.split_at_checked(16)?;
+        let sequence = u64::from_le_bytes(sequence.try_into().ok()?);
+        (prefix == &self.context(sequence)[..16]).then_some(sequence)
     }
 }

@@ -11,19 +11,20 @@ use super::{ApplyItem, EntryPayload, LogWrite, RaftCore, RaftOutputs, UnsyncedWr
 use crate::{log::WalItem, members::Members};
 
 impl RaftCore {
-    pub(super) fn ready(&mut self, out: &mut RaftOutputs) {
+    pub(super) fn process_ready(&mut self, out: &mut RaftOutputs) {
         let mut ready = self.raw.ready();
         for message in ready.take_messages() {
             match message.get_msg_type() {
-                MessageType::MsgAppend if self.repeats(&message) => {}
+                MessageType::MsgAppend if self.is_duplicate_probe(&message) => {}
                 MessageType::MsgAppend => {
-                    self.told.by(&message);
+                    self.commit_notifier.record_sent(&message);
                     out.send_append(message, self.config.max_append_bytes);
                 }
                 MessageType::MsgHeartbeat => out.send(&self.attach_replicated_index(message)),
                 _ => out.send(&message),
             }
         }
+
         let mut items = Vec::new();
         let mut restore = None;
         if let Some(state) = ready.hs() {
@@ -35,22 +36,25 @@ impl RaftCore {
             }
             self.commit_unwritten = true;
         }
+
         if !ready.snapshot().is_empty() {
-            // The metadata was encoded by `tail::name` and validated when the snapshot was offered.
-            if let Some(mut mark) = tail::parse_snapshot_meta(ready.snapshot()) {
-                mark.received = true;
-                self.raw.mut_store().restore(&mark);
-                self.members = Arc::new(mark.members.clone());
-                self.handed_to_apply = mark.index;
-                self.restoring = Some(mark.index);
-                items.push(WalItem::Snapshot(mark.clone()));
-                restore = Some(mark);
+            // `tail::to_raft_snapshot` encoded the metadata, which was validated with the offer.
+            if let Some(mut meta) = tail::parse_snapshot_meta(ready.snapshot()) {
+                meta.received = true;
+                self.raw.mut_store().restore(&meta);
+                self.members = Arc::new(meta.members.clone());
+                self.dispatched_index = meta.index;
+                self.restoring_index = Some(meta.index);
+                items.push(WalItem::Snapshot(meta.clone()));
+                restore = Some(meta);
             }
         }
+
         let entries = ready.take_entries();
-        let mut bytes: u64 = entries.iter().map(size).sum();
+        let mut bytes: u64 = entries.iter().map(entry_memory_bytes).sum();
         self.raw.mut_store().append(&entries);
         items.extend(entries.into_iter().map(WalItem::Entry));
+
         // A new commit index alone does not justify a write, because it is relearned after a
         // restart.
         if !items.is_empty() && std::mem::take(&mut self.commit_unwritten) {
@@ -59,37 +63,39 @@ impl RaftCore {
         if !items.is_empty() {
             self.write(items, out);
         }
+
         self.apply(ready.take_committed_entries(), out);
-        self.reads.complete_confirmed_reads(ready.take_read_states(), &mut out.answers);
+        self.reads.complete_confirmed_reads(ready.take_read_states(), &mut out.responses);
 
         let number = ready.number();
         let mut messages = ready.take_persisted_messages();
-        if self.synced < self.written {
+        if self.last_synced_write < self.last_write {
             messages.retain_mut(|message| !self.send_without_waiting_for_disk(message, out));
         }
         self.raw.advance_append_async(ready);
+
         bytes += (messages.len() * size_of::<Message>()) as u64;
-        self.hold(UnsyncedWrite {
-            write: self.written,
+        self.hold_until_synced(UnsyncedWrite {
+            write: self.last_write,
             ready: number,
             term: self.vote_written.0,
             bytes,
             messages,
             restore,
         });
-        self.release(out);
+        self.release_synced(out);
     }
 
     /// Returns whether `message` duplicates a probe whose response may still be on its way.
-    fn repeats(&mut self, message: &Message) -> bool {
+    fn is_duplicate_probe(&mut self, message: &Message) -> bool {
         let progress = self.raw.raft.prs().get(message.to);
         let is_probe = progress.is_some_and(|progress| progress.state == ProgressState::Probe);
-        is_probe && self.probes.is_under_way(message, self.ticks)
+        is_probe && self.probes.is_in_flight(message, self.ticks)
     }
 
     /// Queues work that must wait for a write. Items for the same write are merged, so that
     /// heartbeats do not grow the queue while the disk is stalled.
-    fn hold(&mut self, next: UnsyncedWrite) {
+    fn hold_until_synced(&mut self, next: UnsyncedWrite) {
         self.unsynced_bytes += next.bytes;
         match self.unsynced.back_mut() {
             Some(last) if last.write == next.write && next.restore.is_none() => {
@@ -119,20 +125,20 @@ impl RaftCore {
     }
 
     pub(super) fn write(&mut self, items: Vec<WalItem>, out: &mut RaftOutputs) {
-        self.written += 1;
-        out.writes.push(LogWrite { number: self.written, items });
+        self.last_write += 1;
+        out.writes.push(LogWrite { number: self.last_write, items });
     }
 
-    pub(super) fn synced(&mut self, write: u64, out: &mut RaftOutputs) {
-        self.synced = self.synced.max(write);
-        self.release(out);
+    pub(super) fn handle_synced(&mut self, write: u64, out: &mut RaftOutputs) {
+        self.last_synced_write = self.last_synced_write.max(write);
+        self.release_synced(out);
     }
 
     /// Notifies raft-rs of the writes that are now durable, and sends the messages that waited for
     /// them.
-    fn release(&mut self, out: &mut RaftOutputs) {
+    fn release_synced(&mut self, out: &mut RaftOutputs) {
         let mut restore = None;
-        while self.unsynced.front().is_some_and(|first| first.write <= self.synced) {
+        while self.unsynced.front().is_some_and(|first| first.write <= self.last_synced_write) {
             if let Some(first) = self.unsynced.pop_front() {
                 self.unsynced_bytes -= first.bytes;
                 self.durable_term = first.term;
@@ -143,6 +149,7 @@ impl RaftCore {
                 }
             }
         }
+
         // Replace the in-memory state only once the WAL records the snapshot. Entries committed
         // after the snapshot are persisted later, so they are applied after it. If several
         // snapshots arrived while the disk was stalled, restore only the last: it covers the
@@ -152,11 +159,12 @@ impl RaftCore {
 
     fn apply(&mut self, entries: Vec<Entry>, out: &mut RaftOutputs) {
         for entry in entries {
-            let proposal = self.proposals.committed(entry.index, entry.term);
+            let proposal = self.proposals.take_committed(entry.index, entry.term);
             let bytes = entry.data.len() as u64;
-            self.handed_to_apply = entry.index;
+            self.dispatched_index = entry.index;
             self.backlog_bytes += bytes;
             self.backlog.push_back((entry.index, bytes));
+
             let body = match entry.entry_type {
                 EntryType::EntryNormal if entry.data.is_empty() => EntryPayload::Nothing,
                 EntryType::EntryNormal => EntryPayload::Command(entry.data),
@@ -168,13 +176,17 @@ impl RaftCore {
                     EntryPayload::Members(Members::clone(&self.members))
                 }
             };
-            let (index, term) = (entry.index, entry.term);
-            out.apply.push(ApplyItem::Entry { index, term, proposal, body });
+            out.apply.push(ApplyItem::Entry {
+                index: entry.index,
+                term: entry.term,
+                proposal,
+                body,
+            });
         }
     }
 
     fn change_members(&mut self, entry: &Entry) {
-        let changed = match entry.entry_type {
+        let result = match entry.entry_type {
             EntryType::EntryConfChange => {
                 let mut change = ConfChange::default();
                 let parsed = change.merge_from_bytes(&entry.data);
@@ -186,13 +198,14 @@ impl RaftCore {
                 parsed.map_err(raft::Error::from).and_then(|()| self.raw.apply_conf_change(&change))
             }
         };
-        match changed {
+
+        match result {
             Ok(state) => {
                 self.members = Arc::new(Members::from_raft(&state));
-                self.membership.changed(entry.index);
+                self.membership.record_committed_change(entry.index);
                 // This peer was elected with its own removal or demotion already in the log. Step
                 // down, because raft-rs expects to find the leader among the members.
-                if self.leads() && !self.members.has_vote(self.config.peer) {
+                if self.is_leader() && !self.members.has_vote(self.config.peer) {
                     let term = self.raw.raft.term;
                     self.raw.raft.become_follower(term, raft::INVALID_ID);
                 }
@@ -210,24 +223,27 @@ impl RaftCore {
         self.backlog_bytes + self.unsynced_bytes > self.config.max_backlog_bytes
     }
 
-    pub(super) fn applied(&mut self, index: u64) {
-        if index <= self.applied || index > self.handed_to_apply {
+    pub(super) fn handle_applied(&mut self, index: u64) {
+        if index <= self.applied || index > self.dispatched_index {
             return;
         }
+
         self.applied = index;
-        while self.backlog.front().is_some_and(|(first, _)| *first <= index) {
+        while self.backlog.front().is_some_and(|(entry_index, _)| *entry_index <= index) {
             if let Some((_, bytes)) = self.backlog.pop_front() {
                 self.backlog_bytes -= bytes;
             }
         }
+
         self.raw.advance_apply_to(index);
-        self.restoring = self.restoring.filter(|restoring| *restoring > index);
+        self.restoring_index =
+            self.restoring_index.filter(|snapshot_index| *snapshot_index > index);
         self.evict_replicated_entries();
     }
 }
 
 /// Returns the memory used by an entry, in bytes.
-fn size(entry: &Entry) -> u64 {
+fn entry_memory_bytes(entry: &Entry) -> u64 {
     (size_of::<Entry>() + entry.data.len() + entry.context.len()) as u64
 }
 
@@ -247,7 +263,7 @@ mod tests {
 
     /// Creates peer 1 of a cluster of `voters`, with `entries` after index 1.
     fn one_of(voters: Vec<u64>, entries: Vec<Entry>) -> RaftCore {
-        let boot = InitialState {
+        let initial_state = InitialState {
             term: 1,
             vote: 0,
             commit: 1,
@@ -258,7 +274,7 @@ mod tests {
             snapshot: None,
         };
         let config = CoreConfig { max_backlog_bytes: 100_000, ..CoreConfig::new(PeerId(1), 1) };
-        RaftCore::new(config, boot).expect("it starts")
+        RaftCore::new(config, initial_state).expect("it starts")
     }
 
     fn follower() -> RaftCore {
@@ -377,7 +393,7 @@ mod tests {
         }
         assert!((50..=100).contains(&taken), "{taken}");
         assert!(core.unsynced.len() <= taken, "{}", core.unsynced.len());
-        core.step([RaftInput::Synced { write: core.written }]);
+        core.step([RaftInput::Synced { write: core.last_write }]);
         assert_eq!(append(&mut core).writes.len(), 1, "it takes more as soon as the disk does");
     }
 
@@ -389,7 +405,7 @@ mod tests {
         (message.index, message.log_term) = (2, 1);
         message.set_entries(vec![Entry { index: 3, term: 2, ..Entry::default() }].into());
         let out = core.step([said(&message)]);
-        assert!(core.alone());
+        assert!(core.is_sole_member());
         core.step([RaftInput::Applied { index: 2 }]);
         assert_eq!(core.status().role, RaftRole::Follower);
         core.step([last_write(&out)]);
@@ -416,7 +432,9 @@ mod tests {
         assert!(!core.members.has(PeerId(1)));
         let refused = RaftResponse::Refused { id: 7, error: ProposeError::Unknown };
         let after = core.step([last_write(&out)]);
-        assert!(committed.answers.iter().chain(&after.answers).any(|answer| *answer == refused));
+        assert!(
+            committed.responses.iter().chain(&after.responses).any(|answer| *answer == refused)
+        );
         assert_eq!(core.status().role, RaftRole::Follower);
     }
 
@@ -452,7 +470,7 @@ mod tests {
                 answer.context = heard.context;
                 inputs.push(said(&answer));
             }
-            out.answers.contains(&RaftResponse::ReadAt { id: 7, index: 2 })
+            out.responses.contains(&RaftResponse::ReadAt { id: 7, index: 2 })
         });
         assert!(answered, "the answer came, and nobody took it");
         assert_eq!(core.status().role, RaftRole::Leader);
@@ -467,10 +485,11 @@ mod tests {
 
     /// Offers `core` a snapshot at `index` and reports it as downloaded.
     fn receive(core: &mut RaftCore, index: u64) -> RaftOutputs {
-        let mark = SnapshotMeta::of(index, 2, Members::with_only_voters(vec![1, 2, 3]), b"state");
+        let meta =
+            SnapshotMeta::for_state(index, 2, Members::with_only_voters(vec![1, 2, 3]), b"state");
         let mut message = Message { from: 2, to: 1, term: 2, ..Message::default() };
         message.set_msg_type(MessageType::MsgSnapshot);
-        message.set_snapshot(tail::name(&mark));
+        message.set_snapshot(tail::to_raft_snapshot(&meta));
         let bytes = message.write_to_bytes().expect("it has all fields");
         let out = core.step([RaftInput::Message(bytes)]);
         assert!(out.fetch_snapshot.is_some() && out.apply.is_empty());
@@ -488,12 +507,12 @@ mod tests {
         let (mut core, out) = receiving();
         let write = out.writes.last().expect("it is written");
         assert!(
-            write.items.iter().any(|item| matches!(item, WalItem::Snapshot(mark) if mark.received))
+            write.items.iter().any(|item| matches!(item, WalItem::Snapshot(meta) if meta.received))
         );
         assert!(out.apply.is_empty(), "its name is not durable yet");
         assert_eq!(core.status().applied, 1);
         let out = core.step([RaftInput::Synced { write: write.number }]);
-        assert!(matches!(&out.apply[..], [ApplyItem::Restore(mark)] if mark.index == BEHIND));
+        assert!(matches!(&out.apply[..], [ApplyItem::Restore(meta)] if meta.index == BEHIND));
     }
 
     #[test]
@@ -502,7 +521,7 @@ mod tests {
         let [_, _, last] = [0, 10, 20].map(|later| receive(&mut core, BEHIND + later));
         let write = last.writes.last().expect("it is written").number;
         let out = core.step([RaftInput::Synced { write }]);
-        assert!(matches!(&out.apply[..], [ApplyItem::Restore(mark)] if mark.index == BEHIND + 20));
+        assert!(matches!(&out.apply[..], [ApplyItem::Restore(meta)] if meta.index == BEHIND + 20));
         core.step([RaftInput::Applied { index: BEHIND + 20 }]);
         assert_eq!(core.status().applied, BEHIND + 20);
     }

@@ -11,27 +11,29 @@ use super::RaftCore;
 
 impl RaftCore {
     /// Returns the highest index that every member has.
-    fn shared(&self) -> u64 {
-        match self.leads() {
-            true => self.raw.raft.prs().iter().map(|(_, known)| known.matched).min().unwrap_or(0),
-            false => self.shared,
+    fn replicated_index(&self) -> u64 {
+        if self.is_leader() {
+            self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0)
+        } else {
+            self.replicated_index
         }
     }
 
     /// Adds the fully replicated index to a leader's heartbeat.
     pub(super) fn attach_replicated_index(&mut self, heartbeat: Message) -> Message {
         self.evict_replicated_entries();
-        Message { index: self.shared(), ..heartbeat }
+        Message { index: self.replicated_index(), ..heartbeat }
     }
 
     pub(super) fn handle_heartbeat_replicated_index(&mut self, mut heartbeat: Message) {
-        let shared = std::mem::take(&mut heartbeat.index);
+        let replicated_index = std::mem::take(&mut heartbeat.index);
         // Sanity check: an index that all members have must be in this peer's log too.
-        let is_true =
-            heartbeat.term >= self.raw.raft.term && shared <= self.raw.raft.raft_log.last_index();
+        let is_plausible = heartbeat.term >= self.raw.raft.term
+            && replicated_index <= self.raw.raft.raft_log.last_index();
+
         self.step_raft(heartbeat);
-        if is_true && shared > self.shared {
-            self.shared = shared;
+        if is_plausible && replicated_index > self.replicated_index {
+            self.replicated_index = replicated_index;
             self.evict_replicated_entries();
         }
     }
@@ -39,8 +41,8 @@ impl RaftCore {
     /// Evicts fully replicated entries from memory. Unapplied entries are kept, because they have
     /// yet to be read.
     pub(super) fn evict_replicated_entries(&mut self) {
-        let shared = self.shared().min(self.applied);
-        self.raw.mut_store().drop_entries_through(shared);
+        let replicated_index = self.replicated_index().min(self.applied);
+        self.raw.mut_store().drop_entries_through(replicated_index);
     }
 }
 
@@ -58,7 +60,7 @@ mod tests {
     impl TestCluster {
         fn begin() -> Self {
             let core = |id| {
-                let boot = InitialState {
+                let initial_state = InitialState {
                     term: 1,
                     vote: 0,
                     commit: 1,
@@ -68,7 +70,7 @@ mod tests {
                     entries: Vec::new(),
                     snapshot: None,
                 };
-                RaftCore::new(CoreConfig::new(PeerId(id), 1), boot).expect("it starts")
+                RaftCore::new(CoreConfig::new(PeerId(id), 1), initial_state).expect("it starts")
             };
             Self((1..=3).map(core).collect())
         }
@@ -103,7 +105,7 @@ mod tests {
         }
 
         fn leader(&self) -> usize {
-            self.0.iter().position(RaftCore::leads).expect("one leads")
+            self.0.iter().position(RaftCore::is_leader).expect("one leads")
         }
 
         fn propose(&mut self, count: u64, silent: Option<usize>) {

@@ -12,7 +12,7 @@ use crate::snapshot::SnapshotMeta;
 
 /// Upper bound on terms and indexes. No real cluster reaches it, and sums of such numbers cannot
 /// overflow.
-const NUMBER_MAX: u64 = 1 << 62;
+const TERM_OR_INDEX_MAX: u64 = 1 << 62;
 
 impl RaftCore {
     /// Checks that a correct member of this cluster could have sent `message`.
@@ -20,8 +20,10 @@ impl RaftCore {
     /// # Errors
     ///
     /// Returns the reason that the message is invalid.
-    pub(super) fn check(&self, message: &Message) -> Result<(), &'static str> {
-        let (raft, kind) = (&self.raw.raft, message.get_msg_type());
+    pub(super) fn validate_message(&self, message: &Message) -> Result<(), &'static str> {
+        let raft = &self.raw.raft;
+        let kind = message.get_msg_type();
+
         let numbers = [
             message.term,
             message.log_term,
@@ -31,13 +33,17 @@ impl RaftCore {
             message.reject_hint,
         ];
         require(
-            numbers.iter().all(|number| *number < NUMBER_MAX),
+            numbers.iter().all(|number| *number < TERM_OR_INDEX_MAX),
             "a term or index is out of range",
         )?;
         require(message.from != 0, "the sender is missing")?;
         // ReadIndex requests are the only messages that raft-rs sends without a term.
-        let is_timeless = kind == MessageType::MsgReadIndex;
-        require((message.term == 0) == is_timeless, "the term is invalid for the message type")?;
+        let expects_no_term = kind == MessageType::MsgReadIndex;
+        require(
+            (message.term == 0) == expects_no_term,
+            "the term is invalid for the message type",
+        )?;
+
         match kind {
             MessageType::MsgAppend => check_entries(message),
             MessageType::MsgSnapshot => {
@@ -55,17 +61,21 @@ impl RaftCore {
             ),
             MessageType::MsgAppendResponse => {
                 require(message.request_snapshot == 0, "unexpected snapshot request")?;
-                let is_beyond = message.index > raft.raft_log.last_index();
-                let is_answer = self.leads() && message.term == raft.term && !message.reject;
+                let is_beyond_log = message.index > raft.raft_log.last_index();
+                let is_acknowledgement =
+                    self.is_leader() && message.term == raft.term && !message.reject;
                 require(
-                    !(is_beyond && is_answer),
+                    !(is_beyond_log && is_acknowledgement),
                     "it acknowledges entries that the leader does not have",
                 )
             }
             // This peer requests votes only once its whole log is durable.
             MessageType::MsgRequestVoteResponse => {
-                let asks = raft.state == StateRole::Candidate;
-                require(message.reject || !asks || self.is_durable(), "no vote was requested")
+                let is_candidate = raft.state == StateRole::Candidate;
+                require(
+                    message.reject || !is_candidate || self.is_durable(),
+                    "no vote was requested",
+                )
             }
             MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => {
                 require(message.entries.len() == 1, "expected exactly one read request")
@@ -88,27 +98,31 @@ impl RaftCore {
 
     /// Returns whether a snapshot is consistent with the local committed log: at the commit index
     /// itself, the terms must match.
-    pub(super) fn is_snapshot_consistent_with_log(&self, mark: &SnapshotMeta) -> bool {
+    pub(super) fn is_snapshot_consistent_with_log(&self, meta: &SnapshotMeta) -> bool {
         let log = &self.raw.raft.raft_log;
-        mark.index != log.committed || log.match_term(mark.index, mark.term)
+        meta.index != log.committed || log.match_term(meta.index, meta.term)
     }
 }
 
 /// Checks that the entries are contiguous, follow the message's previous index, and have no term
 /// later than the leader's.
 fn check_entries(message: &Message) -> Result<(), &'static str> {
-    let mut before = (message.index, message.log_term);
-    require(before.0 > 0 && before.1 > 0, "the previous index or term is 0")?;
+    let mut previous_index = message.index;
+    let mut previous_term = message.log_term;
+    require(previous_index > 0 && previous_term > 0, "the previous index or term is 0")?;
+
     for entry in &message.entries {
         require(
-            entry.index == before.0 + 1 && entry.term >= before.1,
+            entry.index == previous_index + 1 && entry.term >= previous_term,
             "the entries are not contiguous",
         )?;
-        before = (entry.index, entry.term);
+        previous_index = entry.index;
+        previous_term = entry.term;
     }
-    require(before.1 <= message.term, "an entry's term is later than the message's")
+
+    require(previous_term <= message.term, "an entry's term is later than the message's")
 }
 
-fn require(holds: bool, otherwise: &'static str) -> Result<(), &'static str> {
-    if holds { Ok(()) } else { Err(otherwise) }
+fn require(condition: bool, reason: &'static str) -> Result<(), &'static str> {
+    if condition { Ok(()) } else { Err(reason) }
 }

@@ -24,16 +24,16 @@ const LOCK_FILE: &str = "lock";
 const DESCRIPTOR_TIMEOUT: Duration = Duration::from_secs(60);
 const DESCRIPTOR_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Calls `open`, retrying for up to `within` while file descriptors are exhausted, which is not a
+/// Calls `open`, retrying for up to `timeout` while file descriptors are exhausted, which is not a
 /// disk failure. `open` must return raw OS errors: those from `fs-err` carry no errno.
-fn open_with_fd_retry<T>(within: Duration, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    let begun = Instant::now();
+fn open_with_fd_retry<T>(timeout: Duration, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let started_at = Instant::now();
     loop {
         match open() {
-            Err(error) if is_fd_exhaustion(&error) && begun.elapsed() < within => {
+            Err(error) if is_fd_exhaustion(&error) && started_at.elapsed() < timeout => {
                 thread::sleep(DESCRIPTOR_RETRY_INTERVAL);
             }
-            opened => return opened,
+            result => return result,
         }
     }
 }
@@ -55,11 +55,12 @@ impl Disk for OsDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         let missing: Vec<&Path> = dir.ancestors().take_while(|path| !path.exists()).collect();
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+
         // A new directory is durable only once its entry in the parent is synced.
-        for made in missing {
-            match made.parent() {
-                Some(above) if above.as_os_str().is_empty() => self.sync_dir(Path::new("."))?,
-                Some(above) => self.sync_dir(above)?,
+        for new_dir in missing {
+            match new_dir.parent() {
+                Some(parent) if parent.as_os_str().is_empty() => self.sync_dir(Path::new("."))?,
+                Some(parent) => self.sync_dir(parent)?,
                 None => {}
             }
         }
@@ -76,6 +77,7 @@ impl Disk for OsDisk {
             .mode(0o600)
             .open(&path)
             .map_err(LockError::Io)?;
+
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -87,6 +89,7 @@ impl Disk for OsDisk {
             }
             Err(TryLockError::Error(e)) => return Err(LockError::Io(e)),
         }
+
         // The PID only improves a second server's error message. The `flock` provides the
         // exclusion, even on a full disk.
         if let Err(error) = file.set_len(0).and_then(|()| write!(file, "{}", std::process::id())) {
@@ -152,11 +155,11 @@ impl DiskFile for OsFile {
     }
 
     fn preallocate(&self, bytes: u64) -> io::Result<()> {
-        let mut at = 0;
-        while at < bytes {
-            let count = (bytes - at).min(ZEROS.len() as u64);
-            self.0.write_all_at(&ZEROS[..count as usize], at)?;
-            at += count;
+        let mut offset = 0;
+        while offset < bytes {
+            let count = (bytes - offset).min(ZEROS.len() as u64);
+            self.0.write_all_at(&ZEROS[..count as usize], offset)?;
+            offset += count;
         }
         Ok(())
     }

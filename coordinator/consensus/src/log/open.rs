@@ -15,7 +15,7 @@ use crate::{
     ids::{ClusterId, PeerId},
 };
 
-const FIRST_TEMP: &str = "first.tmp";
+const FIRST_SEGMENT_TEMP: &str = "first.tmp";
 
 /// A recovered WAL, ready for writing.
 #[derive(Debug)]
@@ -31,20 +31,21 @@ pub(crate) struct OpenedLog {
 pub(crate) fn create(
     disk: &dyn Disk,
     dir: &Path,
-    group: ClusterId,
+    cluster_id: ClusterId,
     peer: PeerId,
     segment_bytes: u64,
     items: &[WalItem],
 ) -> Result<(), StartError> {
-    let io = |what, path: &Path| {
+    let io_error = |operation, path: &Path| {
         let path = path.to_owned();
-        move |source| StartError::Io { what, path, source }
+        move |source| StartError::Io { what: operation, path, source }
     };
-    segment::make_reserve(disk, dir, segment_bytes).map_err(io("making", dir))?;
-    let temp = dir.join(FIRST_TEMP);
+    segment::make_reserve(disk, dir, segment_bytes).map_err(io_error("making", dir))?;
+
+    let temp = dir.join(FIRST_SEGMENT_TEMP);
     let path = dir.join(segment::file_name(1));
     let header = SegmentHeader {
-        group,
+        group: cluster_id,
         peer,
         sequence: 1,
         bytes: segment_bytes,
@@ -52,13 +53,15 @@ pub(crate) fn create(
         first_record: 1,
     };
     let (record, _) = super::record::pack(items, header.first_record, header.previous_crc);
-    let file = disk.create(&temp).map_err(io("making", &temp))?;
-    file.preallocate(segment_bytes).map_err(io("making", &temp))?;
-    file.write_at(0, &header.encode()).map_err(io("writing", &temp))?;
-    file.write_at(SECTOR as u64, &record).map_err(io("writing", &temp))?;
-    file.sync().map_err(io("syncing", &temp))?;
-    disk.rename(&temp, &path).map_err(io("naming", &path))?;
-    disk.sync_dir(dir).map_err(io("syncing", dir))
+
+    let file = disk.create(&temp).map_err(io_error("making", &temp))?;
+    file.preallocate(segment_bytes).map_err(io_error("making", &temp))?;
+    file.write_at(0, &header.encode()).map_err(io_error("writing", &temp))?;
+    file.write_at(SECTOR as u64, &record).map_err(io_error("writing", &temp))?;
+    file.sync().map_err(io_error("syncing", &temp))?;
+
+    disk.rename(&temp, &path).map_err(io_error("naming", &path))?;
+    disk.sync_dir(dir).map_err(io_error("syncing", dir))
 }
 
 /// Returns the sequence numbers of the segments in `dir`, in ascending order. Empty if there is no
@@ -71,10 +74,11 @@ pub(crate) fn sequences(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StartEr
             return Err(StartError::Io { what: "listing", path: dir.to_owned(), source });
         }
     };
-    let mut found: Vec<u64> =
+
+    let mut sequences: Vec<u64> =
         names.iter().filter_map(|name| segment::parse_segment_sequence(name)).collect();
-    found.sort_unstable();
-    Ok(found)
+    sequences.sort_unstable();
+    Ok(sequences)
 }
 
 /// Reads the whole WAL, truncates a torn final record, and makes the recovered contents durable.
@@ -84,71 +88,72 @@ pub(crate) fn open(
     segment_bytes: u64,
 ) -> Result<OpenedLog, StartError> {
     let sequences = sequences(disk.as_ref(), dir)?;
-    let Some((&last, _)) = sequences.split_last() else {
+    let Some((&last_sequence, _)) = sequences.split_last() else {
         return Err(StartError::Empty { dir: dir.to_owned() });
     };
+
     let mut recovered = RecoveredWal::default();
     let mut notes = Vec::new();
     let mut segments = VecDeque::new();
-    let mut before: Option<(SegmentHeader, ScannedSegment)> = None;
-    let mut end = None;
+    let mut previous: Option<(SegmentHeader, ScannedSegment)> = None;
+    let mut active_segment = None;
     for sequence in sequences {
         let path = dir.join(segment::file_name(sequence));
-        let read = read(disk.as_ref(), &path)?;
-        check_header(&read, &path, sequence, before.as_ref())?;
-        let rot = |offset, what| StartError::corrupt(&path, offset, what);
-        let scanned = scan::scan(&read.bytes, read.header.previous_crc, read.header.first_record)
-            .map_err(|found| rot(found.offset, found.what))?;
-        if sequence != last && scanned.tail != SegmentEnd::Clean {
-            return Err(rot(scanned.end, "torn record before the end of the WAL"));
+        let loaded = load_segment(disk.as_ref(), &path)?;
+        check_header(&loaded, &path, sequence, previous.as_ref())?;
+
+        let corrupt = |offset, reason| StartError::corrupt(&path, offset, reason);
+        let mut scanned =
+            scan::scan(&loaded.bytes, loaded.header.previous_crc, loaded.header.first_record)
+                .map_err(|corruption| corrupt(corruption.offset, corruption.reason))?;
+        if sequence != last_sequence && scanned.tail != SegmentEnd::Clean {
+            return Err(corrupt(scanned.end, "torn record before the end of the WAL"));
         }
+
         let mut last_index = 0;
-        let mut scanned = scanned;
         for (offset, item) in std::mem::take(&mut scanned.items) {
             if let WalItem::Entry(entry) = &item {
                 last_index = last_index.max(entry.index);
             }
-            recovered.add(item).map_err(|what| rot(offset, what))?;
+            recovered.add(item).map_err(|reason| corrupt(offset, reason))?;
         }
         segments.push_back(SegmentInUse { sequence, last_index });
-        if sequence == last {
+
+        if sequence == last_sequence {
             if let SegmentEnd::Torn { until } = scanned.tail {
                 notes.push(format!(
                     "{}: truncated an unacknowledged write at byte {}",
                     path.display(),
                     scanned.end,
                 ));
-                zero(read.file.as_ref(), scanned.end, until).map_err(|source| StartError::Io {
-                    what: "mending",
-                    path: path.clone(),
-                    source,
+                zero_range(loaded.file.as_ref(), scanned.end, until).map_err(|source| {
+                    StartError::Io { what: "mending", path: path.clone(), source }
                 })?;
             }
-            settle(disk.as_ref(), dir, &read, &scanned).map_err(|source| StartError::Io {
-                what: "syncing",
-                path,
-                source,
-            })?;
-            end = Some((read, scanned.end, scanned.crc, scanned.next_record));
+            resync_last_record(disk.as_ref(), dir, &loaded, &scanned)
+                .map_err(|source| StartError::Io { what: "syncing", path, source })?;
+            active_segment = Some((loaded, scanned.end, scanned.crc, scanned.next_record));
         } else {
-            before = Some((read.header, scanned));
+            previous = Some((loaded.header, scanned));
         }
     }
-    let (read, at, crc, next_record) = end.expect("the last segment was read");
+
+    let (loaded, write_offset, crc, next_record) =
+        active_segment.expect("the last segment was read");
     let writer = WalWriter {
         disk: disk.clone(),
         dir: dir.to_owned(),
-        group: read.header.group,
-        peer: read.header.peer,
+        group: loaded.header.group,
+        peer: loaded.header.peer,
         segment_bytes,
-        head: recovered.head.clone(),
+        metadata: recovered.metadata.clone(),
         segments,
-        file: read.file,
-        file_bytes: read.header.bytes,
-        at: at as u64,
+        file: loaded.file,
+        file_bytes: loaded.header.bytes,
+        write_offset: write_offset as u64,
         crc,
         next_record,
-        reserve: segment::has_reserve(disk.as_ref(), dir, segment_bytes),
+        has_reserve: segment::has_reserve(disk.as_ref(), dir, segment_bytes),
     };
     Ok(OpenedLog { writer, recovered, notes })
 }
@@ -161,17 +166,21 @@ struct LoadedSegment {
 }
 
 /// Reads a segment and its header.
-fn read(disk: &dyn Disk, path: &Path) -> Result<LoadedSegment, StartError> {
-    let io = |source| StartError::Io { what: "reading", path: path.to_owned(), source };
-    let file = disk.open(path).map_err(io)?;
-    let bytes = disk::read_all(file.as_ref()).map_err(io)?;
-    let first = &bytes[..bytes.len().min(SECTOR)];
-    let header = SegmentHeader::decode(first).map_err(|bad| match bad {
-        SegmentHeaderError::Damaged(what) => StartError::corrupt(path, 0, what),
-        SegmentHeaderError::Newer(found) => {
-            StartError::NewerFormat { file: path.to_owned(), found, known: segment::FORMAT }
-        }
+fn load_segment(disk: &dyn Disk, path: &Path) -> Result<LoadedSegment, StartError> {
+    let io_error = |source| StartError::Io { what: "reading", path: path.to_owned(), source };
+    let file = disk.open(path).map_err(io_error)?;
+    let bytes = disk::read_all(file.as_ref()).map_err(io_error)?;
+
+    let first_sector = &bytes[..bytes.len().min(SECTOR)];
+    let header = SegmentHeader::decode(first_sector).map_err(|error| match error {
+        SegmentHeaderError::Damaged(reason) => StartError::corrupt(path, 0, reason),
+        SegmentHeaderError::Newer(version) => StartError::NewerFormat {
+            file: path.to_owned(),
+            found: version,
+            known: segment::FORMAT,
+        },
     })?;
+
     if header.bytes != bytes.len() as u64 {
         return Err(StartError::corrupt(
             path,
@@ -183,30 +192,31 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<LoadedSegment, StartError> {
 }
 
 fn check_header(
-    read: &LoadedSegment,
+    loaded: &LoadedSegment,
     path: &Path,
     sequence: u64,
-    before: Option<&(SegmentHeader, ScannedSegment)>,
+    previous: Option<&(SegmentHeader, ScannedSegment)>,
 ) -> Result<(), StartError> {
-    let header = &read.header;
-    let wrong = |what| Err(StartError::corrupt(path, 0, what));
+    let header = &loaded.header;
+    let corrupt = |reason| Err(StartError::corrupt(path, 0, reason));
     if header.sequence != sequence {
-        return wrong("the sequence number does not match the file name");
+        return corrupt("the sequence number does not match the file name");
     }
-    let Some((earlier, scanned)) = before else { return Ok(()) };
-    if (header.group, header.peer) != (earlier.group, earlier.peer) {
-        return wrong("the segment belongs to another cluster or peer");
+
+    let Some((previous_header, scanned)) = previous else { return Ok(()) };
+    if (header.group, header.peer) != (previous_header.group, previous_header.peer) {
+        return corrupt("the segment belongs to another cluster or peer");
     }
-    if header.sequence != earlier.sequence + 1 {
-        return wrong("the previous segment is missing");
+    if header.sequence != previous_header.sequence + 1 {
+        return corrupt("the previous segment is missing");
     }
     if header.previous_crc != scanned.crc || header.first_record != scanned.next_record {
-        return wrong("the segment does not continue the previous one");
+        return corrupt("the segment does not continue the previous one");
     }
     Ok(())
 }
 
-fn zero(file: &dyn DiskFile, from: usize, until: usize) -> std::io::Result<()> {
+fn zero_range(file: &dyn DiskFile, from: usize, until: usize) -> std::io::Result<()> {
     file.write_at(from as u64, &vec![0; until - from])?;
     file.sync()
 }
@@ -215,16 +225,18 @@ fn zero(file: &dyn DiskFile, from: usize, until: usize) -> std::io::Result<()> {
 ///
 /// That record, and only that one, may exist just in the page cache. After a kill it was never
 /// synced, and after a failed fsync its pages are even marked clean.
-fn settle(
+fn resync_last_record(
     disk: &dyn Disk,
     dir: &Path,
-    read: &LoadedSegment,
+    loaded: &LoadedSegment,
     scanned: &ScannedSegment,
 ) -> std::io::Result<()> {
-    if let Some(last) = scanned.last {
-        read.file.write_at(last as u64, &read.bytes[last..scanned.end])?;
+    if let Some(last_record_offset) = scanned.last_record_offset {
+        loaded
+            .file
+            .write_at(last_record_offset as u64, &loaded.bytes[last_record_offset..scanned.end])?;
     }
-    read.file.sync()?;
+    loaded.file.sync()?;
     disk.sync_dir(dir)
 }
 
@@ -233,9 +245,9 @@ pub(crate) fn peek(
     disk: &dyn Disk,
     path: &Path,
 ) -> Result<(SegmentHeader, Vec<WalItem>), StartError> {
-    let read = read(disk, path)?;
-    let scanned = scan::scan(&read.bytes, read.header.previous_crc, read.header.first_record)
-        .map_err(|found| StartError::corrupt(path, found.offset, found.what))?;
+    let loaded = load_segment(disk, path)?;
+    let scanned = scan::scan(&loaded.bytes, loaded.header.previous_crc, loaded.header.first_record)
+        .map_err(|corruption| StartError::corrupt(path, corruption.offset, corruption.reason))?;
     let items = scanned.items.into_iter().map(|(_, item)| item).collect();
-    Ok((read.header, items))
+    Ok((loaded.header, items))
 }

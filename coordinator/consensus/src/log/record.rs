@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 
-use super::{
+use super::sector;
+use crate::{
     codec::{FieldReader, MalformedRecord, put_bytes, put_u32, put_u64},
-    sector,
+    members::Members,
+    snapshot::SnapshotMeta,
 };
-use crate::{members::Members, snapshot::SnapshotMeta};
 
 /// One item in the WAL. Later items override earlier ones.
 #[derive(Debug, Clone, PartialEq)]
@@ -75,9 +76,9 @@ impl WalItem {
                 out.push(COMMIT);
                 put_u64(out, *index);
             }
-            Self::Snapshot(mark) => {
+            Self::Snapshot(meta) => {
                 out.push(SNAPSHOT);
-                mark.encode(out);
+                meta.encode(out);
             }
         }
     }
@@ -95,14 +96,14 @@ impl WalItem {
         }
     }
 
-    fn decode(from: &mut FieldReader<'_>) -> Result<Self, MalformedRecord> {
-        Ok(match from.u8()? {
-            GENESIS => Self::Genesis(Members::decode(from)?),
-            STARTED => Self::Started { incarnation: from.u64()? },
-            GENERATION => Self::Generation(from.u64()?),
-            VOTE => Self::Vote { term: from.u64()?, vote: from.u64()? },
+    fn decode(reader: &mut FieldReader<'_>) -> Result<Self, MalformedRecord> {
+        Ok(match reader.u8()? {
+            GENESIS => Self::Genesis(Members::decode(reader)?),
+            STARTED => Self::Started { incarnation: reader.u64()? },
+            GENERATION => Self::Generation(reader.u64()?),
+            VOTE => Self::Vote { term: reader.u64()?, vote: reader.u64()? },
             ENTRY => {
-                let entry_type = match from.u8()? {
+                let entry_type = match reader.u8()? {
                     0 => EntryType::EntryNormal,
                     1 => EntryType::EntryConfChange,
                     2 => EntryType::EntryConfChangeV2,
@@ -110,15 +111,15 @@ impl WalItem {
                 };
                 Self::Entry(Entry {
                     entry_type,
-                    index: from.u64()?,
-                    term: from.u64()?,
-                    data: Bytes::copy_from_slice(from.bytes()?),
-                    context: Bytes::copy_from_slice(from.bytes()?),
+                    index: reader.u64()?,
+                    term: reader.u64()?,
+                    data: Bytes::copy_from_slice(reader.bytes()?),
+                    context: Bytes::copy_from_slice(reader.bytes()?),
                     ..Entry::default()
                 })
             }
-            COMMIT => Self::Commit(from.u64()?),
-            SNAPSHOT => Self::Snapshot(SnapshotMeta::decode(from)?),
+            COMMIT => Self::Commit(reader.u64()?),
+            SNAPSHOT => Self::Snapshot(SnapshotMeta::decode(reader)?),
             _ => {
                 return Err(MalformedRecord("item type unknown to this version"));
             }
@@ -141,13 +142,14 @@ impl RecordHeader {
     /// Decodes a header. Returns `None` if its own checksum is wrong, so that a corrupt length is
     /// never trusted.
     pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
-        let mut from = FieldReader::new(payload);
-        let length = from.u32().ok()? as usize;
-        let sequence = from.u64().ok()?;
-        let crc = from.u32().ok()?;
-        let own = from.u32().ok()?;
+        let mut reader = FieldReader::new(payload);
+        let length = reader.u32().ok()? as usize;
+        let sequence = reader.u64().ok()?;
+        let crc = reader.u32().ok()?;
+        let header_crc = reader.u32().ok()?;
+
         let expected = crc32c::crc32c(&payload[..RECORD_HEADER - 4]);
-        (own == expected).then_some(Self { length, sequence, crc })
+        (header_crc == expected).then_some(Self { length, sequence, crc })
     }
 
     pub(crate) fn sectors(&self) -> usize {
@@ -167,23 +169,25 @@ pub(crate) fn pack(items: &[WalItem], sequence: u64, previous_crc: u32) -> (Vec<
         item.encode(&mut payload);
     }
     let crc = rolling_crc(previous_crc, sequence, &payload[RECORD_HEADER..]);
+
     let mut header = Vec::with_capacity(RECORD_HEADER);
     let length = payload.len() - RECORD_HEADER;
     put_u32(&mut header, u32::try_from(length).expect("a record fits into a segment"));
     put_u64(&mut header, sequence);
     put_u32(&mut header, crc);
-    let own = crc32c::crc32c(&header);
-    put_u32(&mut header, own);
+    let header_crc = crc32c::crc32c(&header);
+    put_u32(&mut header, header_crc);
+
     payload[..RECORD_HEADER].copy_from_slice(&header);
     (sector::pack_record(&payload), crc)
 }
 
 /// Decodes the items of a record whose checksum has been verified.
 pub(crate) fn items(body: &[u8]) -> Result<Vec<WalItem>, MalformedRecord> {
-    let mut from = FieldReader::new(body);
+    let mut reader = FieldReader::new(body);
     let mut items = Vec::new();
-    while !from.is_empty() {
-        items.push(WalItem::decode(&mut from)?);
+    while !reader.is_empty() {
+        items.push(WalItem::decode(&mut reader)?);
     }
     Ok(items)
 }

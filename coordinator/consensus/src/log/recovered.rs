@@ -26,10 +26,10 @@ pub(crate) struct WalMetadata {
 }
 
 /// Number of snapshots to retain.
-const SNAPSHOTS: usize = 2;
+const RETAINED_SNAPSHOTS: usize = 2;
 
 impl WalMetadata {
-    pub(crate) fn note(&mut self, item: &WalItem) {
+    pub(crate) fn apply(&mut self, item: &WalItem) {
         match item {
             WalItem::Genesis(members) => {
                 self.genesis = Some(members.clone());
@@ -41,14 +41,15 @@ impl WalMetadata {
             WalItem::Vote { term, vote } => (self.term, self.vote) = (*term, *vote),
             WalItem::Entry(_) => {}
             WalItem::Commit(index) => self.commit = self.commit.max(*index),
-            WalItem::Snapshot(mark) => {
-                let same = self.snapshots.iter_mut().find(|known| known.index == mark.index);
-                if let Some(known) = same {
+            WalItem::Snapshot(meta) => {
+                let at_same_index =
+                    self.snapshots.iter_mut().find(|recorded| recorded.index == meta.index);
+                if let Some(recorded) = at_same_index {
                     // The snapshot was saved again because its file was corrupt.
-                    known.clone_from(mark);
-                } else if self.snapshots.iter().all(|known| known.index < mark.index) {
-                    self.snapshots.push(mark.clone());
-                    let surplus = self.snapshots.len().saturating_sub(SNAPSHOTS);
+                    recorded.clone_from(meta);
+                } else if self.snapshots.iter().all(|recorded| recorded.index < meta.index) {
+                    self.snapshots.push(meta.clone());
+                    let surplus = self.snapshots.len().saturating_sub(RETAINED_SNAPSHOTS);
                     self.snapshots.drain(..surplus);
                 }
             }
@@ -68,7 +69,7 @@ impl WalMetadata {
 
     /// Returns the index up to which the WAL may be compacted: that of the second-newest snapshot,
     /// or 0 if there is none.
-    pub(crate) fn cut(&self) -> u64 {
+    pub(crate) fn compaction_index(&self) -> u64 {
         match self.snapshots.as_slice() {
             [older, _newer] => older.index,
             _ => 0,
@@ -79,11 +80,11 @@ impl WalMetadata {
 /// The metadata and entries recovered from the WAL.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredWal {
-    pub(crate) head: WalMetadata,
+    pub(crate) metadata: WalMetadata,
     /// Contiguous entries, which may start before the snapshots.
     pub(crate) entries: Vec<Entry>,
     /// Index of a received snapshot that all entries come after, or 0.
-    floor: u64,
+    received_snapshot_index: u64,
 }
 
 impl RecoveredWal {
@@ -92,17 +93,19 @@ impl RecoveredWal {
         // Each segment repeats the previous one's snapshot metadata. A received snapshot resets the
         // log only at its first occurrence. The reset also discards entries from another term that
         // went beyond the snapshot.
-        let received = match &item {
-            WalItem::Snapshot(mark) if mark.received && !self.head.snapshots.contains(mark) => {
-                Some(mark.index)
+        let reset_index = match &item {
+            WalItem::Snapshot(meta) if meta.received && !self.metadata.snapshots.contains(meta) => {
+                Some(meta.index)
             }
             _ => None,
         };
-        self.head.note(&item);
-        if let Some(index) = received {
-            self.floor = index;
+
+        self.metadata.apply(&item);
+        if let Some(index) = reset_index {
+            self.received_snapshot_index = index;
             self.entries.clear();
         }
+
         match item {
             WalItem::Entry(entry) => self.add_entry(entry),
             _ => Ok(()),
@@ -110,27 +113,30 @@ impl RecoveredWal {
     }
 
     fn add_entry(&mut self, entry: Entry) -> Result<(), &'static str> {
-        if entry.index <= self.floor {
+        if entry.index <= self.received_snapshot_index {
             return Err("an entry is older than a received snapshot");
         }
-        if let Some(first) = self.entries.first().map(|first| first.index) {
+
+        if let Some(first_index) = self.entries.first().map(|first| first.index) {
             if entry.index > self.last_index() + 1 {
                 return Err("gap between entries");
             }
             // The entries being replaced may start in a segment that has since been deleted, and
             // continue in this one.
-            let at = usize::try_from(entry.index.saturating_sub(first))
+            let position = usize::try_from(entry.index.saturating_sub(first_index))
                 .map_err(|_| "too many entries")?;
-            if planted(Bug::SuffixKept) && at < self.entries.len() {
-                self.entries[at] = entry;
+            if planted(Bug::SuffixKept) && position < self.entries.len() {
+                self.entries[position] = entry;
                 return Ok(());
             }
-            self.entries.truncate(at);
+            self.entries.truncate(position);
         }
-        // A gap after `floor` is allowed: if the snapshot item was a repeat, those entries have
-        // since been compacted. Startup checks that the log continues the selected snapshot.
-        let before = self.entries.last().map_or(0, |last| last.term);
-        if entry.term < before {
+
+        // A gap after `received_snapshot_index` is allowed: if the snapshot item was a repeat,
+        // those entries have since been compacted. Startup checks that the log continues the
+        // selected snapshot.
+        let previous_term = self.entries.last().map_or(0, |last| last.term);
+        if entry.term < previous_term {
             return Err("an entry has an older term than the previous entry");
         }
         self.entries.push(entry);
@@ -141,7 +147,7 @@ impl RecoveredWal {
     pub(crate) fn last_index(&self) -> u64 {
         match self.entries.last() {
             Some(last) => last.index,
-            None => self.floor.max(GENESIS_INDEX),
+            None => self.received_snapshot_index.max(GENESIS_INDEX),
         }
     }
 
@@ -198,20 +204,20 @@ mod tests {
 
     #[test]
     fn wal_metadata_round_trips_through_its_items() {
-        let mut head = WalMetadata::default();
-        head.note(&WalItem::Genesis(Members::with_only_voters(vec![3])));
+        let mut metadata = WalMetadata::default();
+        metadata.apply(&WalItem::Genesis(Members::with_only_voters(vec![3])));
         for index in [4, 8, 12] {
             let members = Members::with_only_voters(vec![3]);
-            head.note(&WalItem::Snapshot(SnapshotMeta {
+            metadata.apply(&WalItem::Snapshot(SnapshotMeta {
                 index,
                 members,
                 ..SnapshotMeta::default()
             }));
         }
-        assert_eq!(head.cut(), 8);
+        assert_eq!(metadata.compaction_index(), 8);
         let mut again = WalMetadata::default();
-        head.items().iter().for_each(|item| again.note(item));
-        assert_eq!(again, head);
+        metadata.items().iter().for_each(|item| again.apply(item));
+        assert_eq!(again, metadata);
     }
 
     fn received(index: u64, term: u64) -> WalItem {

@@ -22,7 +22,7 @@ pub(crate) struct ScannedSegment {
     /// The offset just past the last record.
     pub(crate) end: usize,
     /// The offset of the last record, if there is one.
-    pub(crate) last: Option<usize>,
+    pub(crate) last_record_offset: Option<usize>,
     pub(crate) tail: SegmentEnd,
     pub(crate) crc: u32,
     pub(crate) next_record: u64,
@@ -32,7 +32,7 @@ pub(crate) struct ScannedSegment {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Corruption {
     pub(crate) offset: usize,
-    pub(crate) what: &'static str,
+    pub(crate) reason: &'static str,
 }
 
 /// Reads the records of `segment`. `crc` and `next_record` are the starting values from its header.
@@ -41,101 +41,108 @@ pub(crate) fn scan(
     crc: u32,
     next_record: u64,
 ) -> Result<ScannedSegment, Corruption> {
-    let mut at = ScannedSegment {
+    let mut scanned = ScannedSegment {
         items: Vec::new(),
         end: SECTOR,
-        last: None,
+        last_record_offset: None,
         tail: SegmentEnd::Clean,
         crc,
         next_record,
     };
-    while let Some(first) = segment.get(at.end..at.end + SECTOR) {
-        let rot = |what| Err(Corruption { offset: at.end, what });
-        match SectorMarker::of(first) {
+
+    while let Some(first_sector) = segment.get(scanned.end..scanned.end + SECTOR) {
+        let corrupt = |reason| Err(Corruption { offset: scanned.end, reason });
+        match SectorMarker::from_sector(first_sector) {
             SectorMarker::Unwritten => break,
             SectorMarker::First => {}
             SectorMarker::Header | SectorMarker::Continued => {
-                return rot("expected the first sector of a record");
+                return corrupt("expected the first sector of a record");
             }
-            SectorMarker::Unknown => return rot("invalid sector marker"),
+            SectorMarker::Unknown => return corrupt("invalid sector marker"),
         }
+
         // The first sector was fully written, so a bad header is corruption. Its length must not be
         // used to decide which sectors belong to the record.
-        let Some(header) = RecordHeader::decode(&first[..PAYLOAD]) else {
-            return rot("record header checksum mismatch");
+        let Some(header) = RecordHeader::decode(&first_sector[..PAYLOAD]) else {
+            return corrupt("record header checksum mismatch");
         };
-        let Some(sectors) = segment.get(at.end..at.end + header.sectors() * SECTOR) else {
-            return rot("a record extends past the end of its segment");
+        let Some(sectors) = segment.get(scanned.end..scanned.end + header.sectors() * SECTOR)
+        else {
+            return corrupt("a record extends past the end of its segment");
         };
-        if !complete(sectors, at.end)? {
+        if !is_complete(sectors, scanned.end)? {
             break;
         }
+
         let payload = sector::unpack(sectors);
         let body = &payload[RECORD_HEADER..RECORD_HEADER + header.length];
-        if header.sequence != at.next_record {
-            return rot("unexpected record sequence number");
+        if header.sequence != scanned.next_record {
+            return corrupt("unexpected record sequence number");
         }
-        if record::rolling_crc(at.crc, header.sequence, body) != header.crc {
-            return rot("record checksum mismatch");
+        if record::rolling_crc(scanned.crc, header.sequence, body) != header.crc {
+            return corrupt("record checksum mismatch");
         }
         if !sector::is_zero(&payload[RECORD_HEADER + header.length..]) {
-            return rot("invalid padding after a record");
+            return corrupt("invalid padding after a record");
         }
         let Ok(items) = record::items(body) else {
-            return rot("this version cannot decode the record");
+            return corrupt("this version cannot decode the record");
         };
-        let offset = at.end;
-        at.items.extend(items.into_iter().map(|item| (offset, item)));
-        at.last = Some(at.end);
-        at.end += sectors.len();
-        at.crc = header.crc;
-        at.next_record += 1;
+
+        let offset = scanned.end;
+        scanned.items.extend(items.into_iter().map(|item| (offset, item)));
+        scanned.last_record_offset = Some(scanned.end);
+        scanned.end += sectors.len();
+        scanned.crc = header.crc;
+        scanned.next_record += 1;
     }
-    at.tail = tail(segment, at.end)?;
-    Ok(at)
+
+    scanned.tail = classify_tail(segment, scanned.end)?;
+    Ok(scanned)
 }
 
 /// Returns whether all sectors of a record were written.
-fn complete(sectors: &[u8], offset: usize) -> Result<bool, Corruption> {
-    let mut complete = true;
+fn is_complete(sectors: &[u8], offset: usize) -> Result<bool, Corruption> {
+    let mut is_complete = true;
     for (number, sector) in sectors.chunks_exact(SECTOR).enumerate().skip(1) {
-        match SectorMarker::of(sector) {
+        match SectorMarker::from_sector(sector) {
             SectorMarker::Continued => {}
-            SectorMarker::Unwritten => complete = false,
+            SectorMarker::Unwritten => is_complete = false,
             SectorMarker::First | SectorMarker::Header | SectorMarker::Unknown => {
                 let offset = offset + number * SECTOR;
-                return Err(Corruption { offset, what: "invalid sector inside a record" });
+                return Err(Corruption { offset, reason: "invalid sector inside a record" });
             }
         }
     }
-    Ok(complete)
+    Ok(is_complete)
 }
 
 /// Classifies the bytes from `end` on. A record is started only after the previous one was synced,
 /// so the start of a later record here means that a synced sector was lost.
-fn tail(segment: &[u8], end: usize) -> Result<SegmentEnd, Corruption> {
-    let mut until = None;
+fn classify_tail(segment: &[u8], end: usize) -> Result<SegmentEnd, Corruption> {
+    let mut written_end = None;
     for (number, sector) in segment[end..].chunks(SECTOR).enumerate() {
         let offset = end + number * SECTOR;
-        match SectorMarker::of(sector) {
+        match SectorMarker::from_sector(sector) {
             SectorMarker::First if offset == end => {}
             SectorMarker::Continued | SectorMarker::Unwritten if offset != end => {}
             SectorMarker::Unwritten => {}
             SectorMarker::First => {
                 return Err(Corruption {
                     offset: end,
-                    what: "a record is missing, but a later one exists",
+                    reason: "a record is missing, but a later one exists",
                 });
             }
             SectorMarker::Continued | SectorMarker::Header | SectorMarker::Unknown => {
-                return Err(Corruption { offset, what: "invalid data after the last record" });
+                return Err(Corruption { offset, reason: "invalid data after the last record" });
             }
         }
+
         if !sector::is_zero(sector) {
-            until = Some(offset + sector.len());
+            written_end = Some(offset + sector.len());
         }
     }
-    Ok(until.map_or(SegmentEnd::Clean, |until| SegmentEnd::Torn { until }))
+    Ok(written_end.map_or(SegmentEnd::Clean, |until| SegmentEnd::Torn { until }))
 }
 
 #[cfg(test)]

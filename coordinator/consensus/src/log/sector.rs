@@ -28,7 +28,7 @@ pub(crate) enum SectorMarker {
 }
 
 impl SectorMarker {
-    pub(crate) fn of(sector: &[u8]) -> Self {
+    pub(crate) fn from_sector(sector: &[u8]) -> Self {
         match sector.last() {
             Some(0) => Self::Unwritten,
             Some(&HEADER) => Self::Header,
@@ -54,12 +54,12 @@ pub(crate) fn pack_record(payload: &[u8]) -> Vec<u8> {
     pack(payload, FIRST)
 }
 
-fn pack(payload: &[u8], first: u8) -> Vec<u8> {
+fn pack(payload: &[u8], first_marker: u8) -> Vec<u8> {
     let mut sectors = Vec::with_capacity(sectors_for(payload.len()) * SECTOR);
     for (number, piece) in payload.chunks(PAYLOAD).enumerate() {
         sectors.extend_from_slice(piece);
         sectors.resize(number * SECTOR + PAYLOAD, 0);
-        sectors.push(if number == 0 { first } else { CONTINUED });
+        sectors.push(if number == 0 { first_marker } else { CONTINUED });
     }
     sectors
 }
@@ -67,7 +67,7 @@ fn pack(payload: &[u8], first: u8) -> Vec<u8> {
 /// Returns whether `bytes` is all zeros. Most of a WAL is unwritten and all of it is checked at
 /// every start, so this works in blocks, which is 20 times faster than checking byte by byte.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    bytes.chunks(SECTOR).all(|block| block.iter().fold(0, |any, byte| any | byte) == 0)
+    bytes.chunks(SECTOR).all(|block| block.iter().fold(0, |bits, byte| bits | byte) == 0)
 }
 
 /// Returns the payload of `sectors`, including padding.
@@ -95,7 +95,7 @@ mod tests {
             for (number, sector) in sectors.chunks(SECTOR).enumerate() {
                 let expected =
                     if number == 0 { SectorMarker::First } else { SectorMarker::Continued };
-                assert_eq!(SectorMarker::of(sector), expected);
+                assert_eq!(SectorMarker::from_sector(sector), expected);
             }
         }
     }
@@ -115,7 +115,10 @@ mod tests {
     fn one_flipped_bit_never_turns_a_marker_into_another_or_into_zero() {
         for marker in [HEADER, FIRST, CONTINUED] {
             for bit in 0..8 {
-                assert_eq!(SectorMarker::of(&[marker ^ (1 << bit)]), SectorMarker::Unknown);
+                assert_eq!(
+                    SectorMarker::from_sector(&[marker ^ (1 << bit)]),
+                    SectorMarker::Unknown
+                );
             }
         }
     }

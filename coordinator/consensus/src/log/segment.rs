@@ -5,11 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
-    codec::{FieldReader, put_u32, put_u64},
-    sector::{self, SECTOR, SectorMarker},
-};
+use super::sector::{self, SECTOR, SectorMarker};
 use crate::{
+    codec::{FieldReader, MalformedRecord, put_u32, put_u64},
     disk::Disk,
     ids::{ClusterId, PeerId},
 };
@@ -52,38 +50,43 @@ impl SegmentHeader {
         put_u64(&mut out, self.bytes);
         put_u32(&mut out, self.previous_crc);
         put_u64(&mut out, self.first_record);
+
         let crc = crc32c::crc32c(&out);
         put_u32(&mut out, crc);
         sector::pack_header(&out)
     }
 
-    pub(crate) fn decode(first: &[u8]) -> Result<Self, SegmentHeaderError> {
+    pub(crate) fn decode(first_sector: &[u8]) -> Result<Self, SegmentHeaderError> {
         let damaged = SegmentHeaderError::Damaged;
-        if first.len() != SECTOR || SectorMarker::of(first) != SectorMarker::Header {
+        if first_sector.len() != SECTOR
+            || SectorMarker::from_sector(first_sector) != SectorMarker::Header
+        {
             return Err(damaged("the first sector is not a segment header"));
         }
-        let mut from = FieldReader::new(first);
-        if from.take(MAGIC.len()) != Ok(MAGIC) {
+
+        let mut reader = FieldReader::new(first_sector);
+        if reader.take(MAGIC.len()) != Ok(MAGIC) {
             return Err(damaged("invalid segment magic number"));
         }
-        let format = from.u32().map_err(|e| damaged(e.0))?;
+        let format = reader.u32().map_err(|e| damaged(e.0))?;
+
         // Verify the checksum first, so that a corrupt format number is not mistaken for a newer
         // format. Newer formats must keep the header layout up to here and the position of the
         // checksum.
-        let parse = |from: &mut FieldReader<'_>| {
+        let parse = |reader: &mut FieldReader<'_>| {
             let header = Self {
-                group: ClusterId(from.u128()?),
-                peer: PeerId(from.u64()?),
-                sequence: from.u64()?,
-                bytes: from.u64()?,
-                previous_crc: from.u32()?,
-                first_record: from.u64()?,
+                group: ClusterId(reader.u128()?),
+                peer: PeerId(reader.u64()?),
+                sequence: reader.u64()?,
+                bytes: reader.u64()?,
+                previous_crc: reader.u32()?,
+                first_record: reader.u64()?,
             };
-            Ok((header, from.u32()?))
+            Ok((header, reader.u32()?))
         };
-        let (header, crc) =
-            parse(&mut from).map_err(|e: super::codec::MalformedRecord| damaged(e.0))?;
-        if crc != crc32c::crc32c(&first[..HEADER_BYTES]) {
+        let (header, crc) = parse(&mut reader).map_err(|e: MalformedRecord| damaged(e.0))?;
+
+        if crc != crc32c::crc32c(&first_sector[..HEADER_BYTES]) {
             return Err(damaged("header checksum mismatch"));
         }
         if format != FORMAT {
@@ -122,6 +125,7 @@ pub(crate) fn make_reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Resul
         let _ = disk.remove(&temp);
         return Err(error);
     }
+
     file.sync()?;
     disk.rename(&temp, &reserve_path(dir))?;
     disk.sync_dir(dir)
@@ -131,7 +135,7 @@ pub(crate) fn make_reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Resul
 pub(crate) fn has_reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> bool {
     disk.open(&reserve_path(dir))
         .and_then(|file| crate::disk::read_all(file.as_ref()))
-        .is_ok_and(|found| found.len() as u64 == bytes && sector::is_zero(&found))
+        .is_ok_and(|contents| contents.len() as u64 == bytes && sector::is_zero(&contents))
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub(crate) struct WalCapacity {
     /// State of the next segment.
     pub(crate) reserve: ReserveState,
     /// Bytes left in the active segment.
-    pub(crate) segment_left: u64,
+    pub(crate) segment_free_bytes: u64,
 }
 
 /// State of the preallocated segment that the WAL uses next.
@@ -31,9 +31,9 @@ pub(crate) enum ReserveState {
     /// The segment exists.
     Ready,
     /// The segment is being allocated. Whether there is enough free space is not yet known.
-    Making,
+    Allocating,
     /// There is not enough free space for the segment.
-    Refused,
+    DiskFull,
 }
 
 /// An error from appending to the WAL.
@@ -42,7 +42,7 @@ pub(crate) enum AppendError {
     /// The active segment is full and there is no reserve. The items from index `written` on were
     /// not written, and can be retried once there is a reserve.
     #[error("the WAL is full and has no reserve segment")]
-    NoRoom {
+    NoSpace {
         /// Number of leading items that are durable.
         written: usize,
     },
@@ -51,7 +51,7 @@ pub(crate) enum AppendError {
 }
 
 /// Target size of a record, in bytes. A single entry may exceed it.
-const RECORD_TARGET: usize = 1 << 20;
+const RECORD_TARGET_BYTES: usize = 1 << 20;
 
 /// A segment that is part of the WAL.
 #[derive(Debug, Clone, Copy)]
@@ -70,27 +70,28 @@ pub(crate) struct WalWriter {
     pub(crate) peer: PeerId,
     /// Size of newly allocated segments.
     pub(crate) segment_bytes: u64,
-    pub(crate) head: WalMetadata,
+    pub(crate) metadata: WalMetadata,
     /// Segments from oldest to newest. Never empty; the last is the active one.
     pub(crate) segments: VecDeque<SegmentInUse>,
     pub(crate) file: Box<dyn DiskFile>,
     pub(crate) file_bytes: u64,
-    pub(crate) at: u64,
+    pub(crate) write_offset: u64,
+    /// The last record's checksum, from which the next one is chained.
     pub(crate) crc: u32,
     pub(crate) next_record: u64,
-    pub(crate) reserve: bool,
+    pub(crate) has_reserve: bool,
 }
 
 impl WalWriter {
     /// Appends `items` durably and in order, in one record if they fit. The writer must not be used
-    /// after any error other than `NoRoom`.
+    /// after any error other than `NoSpace`.
     pub(crate) fn append(&mut self, items: &[WalItem]) -> Result<(), AppendError> {
         let mut written = 0;
         while written < items.len() {
-            let count = batch(&items[written..], self.record_target());
+            let count = batch_len(&items[written..], self.record_target());
             let batch = &items[written..written + count];
             self.append_record(batch).map_err(|error| match error {
-                AppendError::NoRoom { .. } => AppendError::NoRoom { written },
+                AppendError::NoSpace { .. } => AppendError::NoSpace { written },
                 fatal => fatal,
             })?;
             written += count;
@@ -100,39 +101,43 @@ impl WalWriter {
 
     fn append_record(&mut self, items: &[WalItem]) -> Result<(), AppendError> {
         let size: usize = items.iter().map(WalItem::size_max).sum();
-        let sectors = (sectors_for(RECORD_HEADER + size) * SECTOR) as u64;
+        let record_bytes = (sectors_for(RECORD_HEADER + size) * SECTOR) as u64;
+
         // The segment may be empty if power failed between its creation and its first record.
-        let is_empty = self.at == SECTOR as u64;
-        let mut with_head = Vec::new();
-        let items = if !is_empty && self.at + sectors <= self.file_bytes {
+        let is_segment_empty = self.write_offset == SECTOR as u64;
+        let mut with_metadata = Vec::new();
+        let items = if !is_segment_empty && self.write_offset + record_bytes <= self.file_bytes {
             items
         } else {
-            if !is_empty {
-                self.next_segment()?;
+            if !is_segment_empty {
+                self.rotate_segment()?;
             }
-            with_head.extend(self.head.items());
-            with_head.extend_from_slice(items);
-            &with_head
+            with_metadata.extend(self.metadata.items());
+            with_metadata.extend_from_slice(items);
+            &with_metadata
         };
+
         let (bytes, crc) = record::pack(items, self.next_record, self.crc);
-        if self.at + bytes.len() as u64 > self.file_bytes {
-            let what = format!(
+        if self.write_offset + bytes.len() as u64 > self.file_bytes {
+            let reason = format!(
                 "a record of {} bytes does not fit in a segment of {} bytes",
                 bytes.len(),
                 self.file_bytes
             );
-            return Err(self.fatal("fitting", io::Error::other(what)).into());
+            return Err(self.fatal("fitting", io::Error::other(reason)).into());
         }
-        self.file.write_at(self.at, &bytes).map_err(|e| self.fatal("writing", e))?;
+
+        self.file.write_at(self.write_offset, &bytes).map_err(|e| self.fatal("writing", e))?;
         if !planted(Bug::AckBeforeSync) {
             self.file.sync().map_err(|e| self.fatal("syncing", e))?;
         }
-        self.at += bytes.len() as u64;
+
+        self.write_offset += bytes.len() as u64;
         self.crc = crc;
         self.next_record += 1;
         let segment = self.segments.back_mut().expect("a log has a segment");
         for item in items {
-            self.head.note(item);
+            self.metadata.apply(item);
             if let WalItem::Entry(entry) = item {
                 segment.last_index = segment.last_index.max(entry.index);
             }
@@ -142,17 +147,21 @@ impl WalWriter {
 
     /// Rotates to the reserve segment: writes its header, syncs it, renames it and syncs the
     /// directory. Only then does it become the active segment.
-    fn next_segment(&mut self) -> Result<(), AppendError> {
-        if !self.reserve {
-            return Err(AppendError::NoRoom { written: 0 });
+    fn rotate_segment(&mut self) -> Result<(), AppendError> {
+        if !self.has_reserve {
+            return Err(AppendError::NoSpace { written: 0 });
         }
+
         let sequence = self.sequence() + 1;
-        let reserve = segment::reserve_path(&self.dir);
+        let reserve_path = segment::reserve_path(&self.dir);
         let path = self.dir.join(segment::file_name(sequence));
-        let fatal = |what, e| FatalError::new(what, &path, e);
-        let file =
-            self.disk.open(&reserve).map_err(|e| fatal("opening the reserve segment for", e))?;
+        let fatal = |operation, e| FatalError::new(operation, &path, e);
+        let file = self
+            .disk
+            .open(&reserve_path)
+            .map_err(|e| fatal("opening the reserve segment for", e))?;
         let bytes = file.size().map_err(|e| fatal("opening the reserve segment for", e))?;
+
         let header = SegmentHeader {
             group: self.group,
             peer: self.peer,
@@ -163,19 +172,21 @@ impl WalWriter {
         };
         file.write_at(0, &header.encode()).map_err(|e| fatal("writing the header of", e))?;
         file.sync().map_err(|e| fatal("syncing the header of", e))?;
-        self.disk.rename(&reserve, &path).map_err(|e| fatal("naming", e))?;
+        self.disk.rename(&reserve_path, &path).map_err(|e| fatal("naming", e))?;
         self.disk.sync_dir(&self.dir).map_err(|e| fatal("syncing the directory entry of", e))?;
+
         self.file = file;
         self.file_bytes = bytes;
-        self.at = SECTOR as u64;
-        self.reserve = false;
+        self.write_offset = SECTOR as u64;
+        self.has_reserve = false;
         self.segments.push_back(SegmentInUse { sequence, last_index: 0 });
         Ok(())
     }
 
     fn record_target(&self) -> usize {
         // Limit records to half a segment, to leave space for the repeated metadata.
-        RECORD_TARGET.min(usize::try_from(self.segment_bytes / 2).unwrap_or(RECORD_TARGET))
+        RECORD_TARGET_BYTES
+            .min(usize::try_from(self.segment_bytes / 2).unwrap_or(RECORD_TARGET_BYTES))
     }
 
     fn sequence(&self) -> u64 {
@@ -184,68 +195,69 @@ impl WalWriter {
 
     /// Compacts the WAL by deleting segments whose entries are all covered by the retained
     /// snapshots. Returns whether any were deleted.
-    pub(crate) fn cut(&mut self) -> Result<bool, FatalError> {
-        let upto = self.head.cut();
-        let mut cut = false;
+    pub(crate) fn compact(&mut self) -> Result<bool, FatalError> {
+        let compaction_index = self.metadata.compaction_index();
+        let mut deleted_any = false;
         // Delete from the oldest and stop at the first segment that must stay, so that no gap
         // arises.
-        while self.segments.len() > 1 && self.segments[0].last_index <= upto {
+        while self.segments.len() > 1 && self.segments[0].last_index <= compaction_index {
             let path = self.dir.join(segment::file_name(self.segments[0].sequence));
             self.disk.remove(&path).map_err(|e| FatalError::new("removing", &path, e))?;
             self.segments.pop_front();
-            cut = true;
+            deleted_any = true;
         }
-        if cut {
+
+        if deleted_any {
             self.disk.sync_dir(&self.dir).map_err(|e| FatalError::new("syncing", &self.dir, e))?;
         }
-        Ok(cut)
+        Ok(deleted_any)
     }
 
     /// Allocates the reserve segment if there is none. Returns `false` if there is not enough free
     /// space.
     pub(crate) fn ensure_reserve(&mut self) -> Result<bool, FatalError> {
-        if !self.reserve {
+        if !self.has_reserve {
             match segment::make_reserve(self.disk.as_ref(), &self.dir, self.segment_bytes) {
-                Ok(()) => self.reserve = true,
+                Ok(()) => self.has_reserve = true,
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
                 Err(error) => {
                     return Err(FatalError::new("creating a segment in", &self.dir, error));
                 }
             }
         }
-        Ok(self.reserve)
+        Ok(self.has_reserve)
     }
 
-    pub(crate) fn room(&self) -> WalCapacity {
-        let reserve = if self.reserve { ReserveState::Ready } else { ReserveState::Refused };
-        WalCapacity { reserve, segment_left: self.file_bytes - self.at }
+    pub(crate) fn capacity(&self) -> WalCapacity {
+        let reserve = if self.has_reserve { ReserveState::Ready } else { ReserveState::DiskFull };
+        WalCapacity { reserve, segment_free_bytes: self.file_bytes - self.write_offset }
     }
 
-    fn fatal(&self, what: &'static str, error: io::Error) -> FatalError {
-        FatalError::new(what, &self.dir.join(segment::file_name(self.sequence())), error)
+    fn fatal(&self, operation: &'static str, error: io::Error) -> FatalError {
+        FatalError::new(operation, &self.dir.join(segment::file_name(self.sequence())), error)
     }
 }
 
 /// Returns how many of the leading `items` go into one record, at least one.
-fn batch(items: &[WalItem], target: usize) -> usize {
+fn batch_len(items: &[WalItem], target: usize) -> usize {
     let mut size = 0;
-    let fit = items.iter().take_while(|item| {
+    let fitting = items.iter().take_while(|item| {
         size += item.size_max();
         size <= target
     });
-    fit.count().max(1)
+    fitting.count().max(1)
 }
 
-/// Returns the WAL space that an entry of `data` bytes takes in a record of its own.
-pub(crate) fn entry_cost(data: usize) -> u64 {
-    (sectors_for(RECORD_HEADER + record::ENTRY_OVERHEAD + data) * SECTOR) as u64
+/// Returns the WAL space that an entry of `data_bytes` bytes takes in a record of its own.
+pub(crate) fn entry_cost(data_bytes: usize) -> u64 {
+    (sectors_for(RECORD_HEADER + record::ENTRY_OVERHEAD + data_bytes) * SECTOR) as u64
 }
 
 /// Returns the largest entry size guaranteed to fit in a new segment after the repeated metadata.
 pub(crate) fn entry_max(segment_bytes: u64) -> u64 {
     let sectors = segment_bytes / SECTOR as u64;
-    (sectors.saturating_sub(1) * PAYLOAD as u64).saturating_sub(HEAD_MAX)
+    (sectors.saturating_sub(1) * PAYLOAD as u64).saturating_sub(METADATA_BYTES_MAX)
 }
 
 /// Upper bound on a segment's repeated metadata plus the overhead of one record and one entry.
-const HEAD_MAX: u64 = 8 << 10;
+const METADATA_BYTES_MAX: u64 = 8 << 10;

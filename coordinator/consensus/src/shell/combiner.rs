@@ -37,21 +37,21 @@ pub(super) struct Combiner<W: CombinerWorker>(Arc<CombinerShared<W>>);
 struct CombinerShared<W: CombinerWorker> {
     state: Mutex<CombinerState<W>>,
     /// Wakes the thread in [`Combiner::serve`].
-    needed: Condvar,
+    wakeup: Condvar,
 }
 
 struct CombinerState<W: CombinerWorker> {
     items: VecDeque<W::Item>,
     /// The worker, while no round is running.
-    free: Option<Box<W>>,
+    idle_worker: Option<Box<W>>,
     /// The thread running the current round.
-    taken_by: Option<ThreadId>,
+    running_thread: Option<ThreadId>,
     /// When the worker next needs a round.
-    due: Option<Instant>,
+    due_at: Option<Instant>,
     /// When the serving thread's sleep times out.
-    alarm: Option<Instant>,
+    wake_at: Option<Instant>,
     closed: bool,
-    is_broken: bool,
+    has_panicked: bool,
 }
 
 type CombinerGuard<'a, W> = MutexGuard<'a, CombinerState<W>>;
@@ -73,14 +73,14 @@ impl<W: CombinerWorker> Combiner<W> {
     pub(super) fn new() -> Self {
         let state = Mutex::new(CombinerState {
             items: VecDeque::new(),
-            free: None,
-            taken_by: None,
-            due: None,
-            alarm: None,
+            idle_worker: None,
+            running_thread: None,
+            due_at: None,
+            wake_at: None,
             closed: false,
-            is_broken: false,
+            has_panicked: false,
         });
-        Self(Arc::new(CombinerShared { state, needed: Condvar::new() }))
+        Self(Arc::new(CombinerShared { state, wakeup: Condvar::new() }))
     }
 
     /// Submits `items` and processes them on the calling thread if the worker is idle. The caller
@@ -88,29 +88,31 @@ impl<W: CombinerWorker> Combiner<W> {
     ///
     /// After the combiner is closed, items are dropped, which completes any requests waiting on
     /// them.
-    pub(super) fn bring<const N: usize>(&self, items: [W::Item; N]) {
-        let Some(mut state) = self.put(items) else { return };
+    pub(super) fn submit<const N: usize>(&self, items: [W::Item; N]) {
+        let Some(mut state) = self.push_items(items) else { return };
         for _ in 0..ROUNDS_MAX {
             if state.items.is_empty() {
                 break;
             }
             // If another thread holds the worker, it checks the queue when it releases the worker.
-            let Some(worker) = state.free.take() else { return };
+            let Some(worker) = state.idle_worker.take() else { return };
             state = self.round(state, worker);
         }
-        let is_sooner = state.due.is_some_and(|due| state.alarm.is_none_or(|alarm| due < alarm));
-        if is_sooner || state.closed || !state.items.is_empty() {
-            state.alarm = state.due;
+
+        let is_due_before_wakeup =
+            state.due_at.is_some_and(|due_at| state.wake_at.is_none_or(|wake_at| due_at < wake_at));
+        if is_due_before_wakeup || state.closed || !state.items.is_empty() {
+            state.wake_at = state.due_at;
             drop(state);
-            self.0.needed.notify_one();
+            self.0.wakeup.notify_one();
         }
     }
 
     /// Queues `item` without running the worker on the calling thread. Items queued at about the
     /// same time are batched.
-    pub(super) fn leave(&self, item: W::Item) {
-        if self.put([item]).is_some() {
-            self.0.needed.notify_one();
+    pub(super) fn enqueue(&self, item: W::Item) {
+        if self.push_items([item]).is_some() {
+            self.0.wakeup.notify_one();
         }
     }
 
@@ -118,10 +120,13 @@ impl<W: CombinerWorker> Combiner<W> {
     /// drained. Then drops the worker.
     pub(super) fn serve(&self, worker: W) -> Result<(), WorkerPanicked> {
         let mut state = self.state();
-        (state.free, state.due) = (Some(Box::new(worker)), Some(Instant::now()));
-        while !state.is_broken {
-            let is_due = !state.closed && state.due.is_some_and(|due| Instant::now() >= due);
-            state = match state.free.take() {
+        state.idle_worker = Some(Box::new(worker));
+        state.due_at = Some(Instant::now());
+
+        while !state.has_panicked {
+            let is_due =
+                !state.closed && state.due_at.is_some_and(|due_at| Instant::now() >= due_at);
+            state = match state.idle_worker.take() {
                 None => self.sleep(state, None),
                 Some(worker) if is_due || !state.items.is_empty() => self.round(state, worker),
                 Some(worker) if state.closed => {
@@ -132,9 +137,9 @@ impl<W: CombinerWorker> Combiner<W> {
                     return Ok(());
                 }
                 Some(worker) => {
-                    let due = state.due;
-                    state.free = Some(worker);
-                    self.sleep(state, due)
+                    let due_at = state.due_at;
+                    state.idle_worker = Some(worker);
+                    self.sleep(state, due_at)
                 }
             };
         }
@@ -144,17 +149,17 @@ impl<W: CombinerWorker> Combiner<W> {
     /// Stops accepting items. Those already queued are still processed.
     pub(super) fn close(&self) {
         self.state().closed = true;
-        self.0.needed.notify_one();
+        self.0.wakeup.notify_one();
     }
 
     /// Returns whether the calling thread is inside a round. [`serve`](Self::serve) does not return
     /// until that round ends.
-    pub(super) fn is_here(&self) -> bool {
-        self.state().taken_by == Some(thread::current().id())
+    pub(super) fn is_current_thread_in_round(&self) -> bool {
+        self.state().running_thread == Some(thread::current().id())
     }
 
     /// Queues `items` and returns the lock guard, or `None` if the combiner is closed.
-    fn put<const N: usize>(&self, items: [W::Item; N]) -> Option<CombinerGuard<'_, W>> {
+    fn push_items<const N: usize>(&self, items: [W::Item; N]) -> Option<CombinerGuard<'_, W>> {
         let mut state = self.state();
         if state.closed {
             drop(state);
@@ -170,35 +175,40 @@ impl<W: CombinerWorker> Combiner<W> {
         mut state: CombinerGuard<'a, W>,
         mut worker: Box<W>,
     ) -> CombinerGuard<'a, W> {
-        state.taken_by = Some(thread::current().id());
+        state.running_thread = Some(thread::current().id());
         let items = std::mem::take(&mut state.items);
         drop(state);
+
         // A panic must end the worker, not the thread that happened to submit an item.
-        let done = catch_unwind(AssertUnwindSafe(move || (worker.round(items), worker)));
+        let result = catch_unwind(AssertUnwindSafe(move || (worker.round(items), worker)));
+
         let mut state = self.state();
-        state.taken_by = None;
-        if let Ok((due, worker)) = done {
-            (state.due, state.free) = (due, Some(worker));
+        state.running_thread = None;
+        if let Ok((due_at, worker)) = result {
+            state.due_at = due_at;
+            state.idle_worker = Some(worker);
             return state;
         }
-        (state.is_broken, state.closed) = (true, true);
-        let left = std::mem::take(&mut state.items);
+
+        state.has_panicked = true;
+        state.closed = true;
+        let unprocessed = std::mem::take(&mut state.items);
         drop(state);
-        drop(left);
+        drop(unprocessed);
         self.state()
     }
 
     fn sleep<'a>(
         &'a self,
         mut state: CombinerGuard<'a, W>,
-        until: Option<Instant>,
+        deadline: Option<Instant>,
     ) -> CombinerGuard<'a, W> {
-        state.alarm = until;
-        let needed = &self.0.needed;
-        match until.map(|until| until.saturating_duration_since(Instant::now())) {
-            None => needed.wait(state).unwrap_or_else(PoisonError::into_inner),
-            Some(left) => {
-                needed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0
+        state.wake_at = deadline;
+        let wakeup = &self.0.wakeup;
+        match deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())) {
+            None => wakeup.wait(state).unwrap_or_else(PoisonError::into_inner),
+            Some(timeout) => {
+                wakeup.wait_timeout(state, timeout).unwrap_or_else(PoisonError::into_inner).0
             }
         }
     }
@@ -252,7 +262,7 @@ mod tests {
             let served = combiner.clone();
             let thread = thread::spawn(move || served.serve(TestWorker(tell)));
             empty_rounds.recv_timeout(PATIENCE).expect("the first round");
-            until(&combiner, |state| state.free.is_some());
+            until(&combiner, |state| state.idle_worker.is_some());
             Self { combiner, thread, empty_rounds }
         }
 
@@ -263,9 +273,9 @@ mod tests {
     }
 
     fn until(combiner: &Combiner<TestWorker>, holds: impl Fn(&CombinerState<TestWorker>) -> bool) {
-        let give_up = Instant::now() + PATIENCE;
+        let stop_waiting_for = Instant::now() + PATIENCE;
         while !holds(&combiner.state()) {
-            assert!(Instant::now() < give_up, "it never comes to that");
+            assert!(Instant::now() < stop_waiting_for, "it never comes to that");
             thread::yield_now();
         }
     }
@@ -286,9 +296,9 @@ mod tests {
     #[test]
     fn combiner_runs_work_inline_on_caller_or_defers_to_serving_thread() {
         let (served, (tell, told)) = (CombinerFixture::new(), channel());
-        served.combiner.bring([telling(&tell)]);
+        served.combiner.submit([telling(&tell)]);
         assert_eq!(told.try_recv(), Ok(thread::current().id()));
-        served.combiner.leave(telling(&tell));
+        served.combiner.enqueue(telling(&tell));
         assert_eq!(told.recv_timeout(PATIENCE), Ok(served.thread.thread().id()));
         assert_eq!(served.end(), Ok(()));
     }
@@ -297,16 +307,16 @@ mod tests {
     fn combiner_does_not_hold_caller_with_endless_work() {
         fn again(combiner: Combiner<TestWorker>, tell: Sender<ThreadId>, times: usize) -> Job {
             job(move || {
-                assert!(combiner.is_here());
+                assert!(combiner.is_current_thread_in_round());
                 tell.send(thread::current().id()).expect("it is waited for");
                 if times > 1 {
-                    combiner.clone().bring([again(combiner, tell, times - 1)]);
+                    combiner.clone().submit([again(combiner, tell, times - 1)]);
                 }
             })
         }
         let (served, (tell, told)) = (CombinerFixture::new(), channel());
-        served.combiner.bring([again(served.combiner.clone(), tell, 10)]);
-        assert!(!served.combiner.is_here());
+        served.combiner.submit([again(served.combiner.clone(), tell, 10)]);
+        assert!(!served.combiner.is_current_thread_in_round());
         let by = || told.recv_timeout(PATIENCE).expect("it goes on");
         let own = (0..10).filter(|_| by() == thread::current().id()).count();
         assert_eq!(own, ROUNDS_MAX);
@@ -317,9 +327,9 @@ mod tests {
     fn combiner_honors_timer_set_during_caller_round() {
         let served = CombinerFixture::new();
         let at = |after| -> Job { Box::new(move || Some(Instant::now() + after)) };
-        served.combiner.leave(at(10 * PATIENCE));
-        until(&served.combiner, |state| state.alarm.is_some());
-        served.combiner.bring([at(Duration::from_millis(20))]);
+        served.combiner.enqueue(at(10 * PATIENCE));
+        until(&served.combiner, |state| state.wake_at.is_some());
+        served.combiner.submit([at(Duration::from_millis(20))]);
         served.empty_rounds.recv_timeout(PATIENCE).expect("a round by the clock");
         assert_eq!(served.end(), Ok(()));
     }
@@ -327,13 +337,13 @@ mod tests {
     #[test]
     fn combiner_closed_during_caller_round_stops_after_it() {
         let served = CombinerFixture::new();
-        served.combiner.leave(Box::new(|| Some(Instant::now() + 10 * PATIENCE)));
-        until(&served.combiner, |state| state.alarm.is_some());
+        served.combiner.enqueue(Box::new(|| Some(Instant::now() + 10 * PATIENCE)));
+        until(&served.combiner, |state| state.wake_at.is_some());
         let combiner = served.combiner.clone();
-        served.combiner.bring([job(move || {
+        served.combiner.submit([job(move || {
             combiner.close();
             // Wait until the serving thread has woken up and gone back to sleep.
-            until(&combiner, |state| state.alarm.is_none());
+            until(&combiner, |state| state.wake_at.is_none());
         })]);
         until(&served.combiner, |_| served.thread.is_finished());
         assert_eq!(served.end(), Ok(()));
@@ -351,9 +361,9 @@ mod tests {
                         let tell = tell.clone();
                         let job = job(move || tell.send((caller, number)).expect("waited for"));
                         if number % 7 == caller {
-                            combiner.leave(job)
+                            combiner.enqueue(job)
                         } else {
-                            combiner.bring([job])
+                            combiner.submit([job])
                         }
                     }
                 });
@@ -374,11 +384,11 @@ mod tests {
     fn combiner_panic_stops_serving_thread_not_caller_and_drops_waiters() {
         let (served, (tell, told)) = (CombinerFixture::new(), channel());
         let (combiner, waits) = (served.combiner.clone(), telling(&tell));
-        served.combiner.bring([job(move || {
-            combiner.bring([waits]);
+        served.combiner.submit([job(move || {
+            combiner.submit([waits]);
             panic!("for the test");
         })]);
-        served.combiner.bring([telling(&tell)]);
+        served.combiner.submit([telling(&tell)]);
         drop(tell);
         assert!(told.recv().is_err(), "both are dropped");
         assert_eq!(served.thread.join().expect("no panic leaves a round"), Err(WorkerPanicked));

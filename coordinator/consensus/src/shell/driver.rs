@@ -45,12 +45,13 @@ pub(super) enum DriverMessage<R> {
         pending: PendingRead,
     },
     /// The WAL's capacity, sent by the WAL thread before each `Synced`.
-    Room {
-        room: WalCapacity,
-        stuck: bool,
+    Capacity {
+        capacity: WalCapacity,
+        /// Whether a full disk keeps pending items from being written.
+        is_wal_blocked: bool,
     },
     /// The WAL has recorded a snapshot at this index.
-    Named {
+    SnapshotRecorded {
         index: u64,
     },
 }
@@ -60,22 +61,22 @@ pub(super) enum DriverMessage<R> {
 const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(5);
 
 /// Maximum number of ticks batched into one step, when there is nothing to do in between.
-const TICKS_AT_ONCE: u32 = 3;
+const TICKS_PER_STEP_MAX: u32 = 3;
 
 /// A handle for submitting messages to the core.
 pub(super) type DriverHandle<R> = Combiner<RaftDriver<R>>;
 
 pub(super) struct RaftDriver<R: Send + 'static> {
     pub(super) core: RaftCore,
-    pub(super) own: DriverHandle<R>,
+    pub(super) handle: DriverHandle<R>,
     pub(super) log: Inbox<LogThreadMessage>,
     pub(super) apply: Inbox<ApplyMessage<R>>,
-    pub(super) board: SharedStatus,
+    pub(super) shared_status: SharedStatus,
     pub(super) config: RaftConfig,
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) room: WalCapacity,
+    pub(super) capacity: WalCapacity,
     /// The applied index at which the peer becomes ready.
-    pub(super) ready_at: u64,
+    pub(super) ready_index: u64,
     pub(super) state: PendingRequests<R>,
 }
 
@@ -87,20 +88,20 @@ pub(super) struct PendingRequests<R> {
     reads: BTreeMap<u64, PendingRead>,
     /// Writes that are not yet durable, as (number, maximum WAL bytes, submission time).
     unsynced: VecDeque<(u64, u64, Instant)>,
-    queued: u64,
+    queued_bytes: u64,
     /// Proposals not yet passed to the core, in order. They wait only while the next segment is
     /// being allocated, and count towards the usual proposal limits.
     deferred: VecDeque<(Vec<u8>, Option<u64>, PendingProposal<R>)>,
     /// WAL bytes of the proposals admitted in this round.
-    admitted: u64,
-    stuck: bool,
+    admitted_bytes: u64,
+    is_wal_blocked: bool,
     next_tick: Option<Instant>,
     /// When to send followers the commit index, if they need it.
-    tell_at: Option<Instant>,
+    notify_commit_at: Option<Instant>,
     /// When a message from another peer last arrived.
-    heard: Option<Instant>,
+    last_message_at: Option<Instant>,
     /// The term and leader last passed to the `on_leader` hook.
-    told: Option<(u64, Option<PeerId>)>,
+    reported_leader: Option<(u64, Option<PeerId>)>,
 }
 
 impl<R> PendingRequests<R> {
@@ -111,14 +112,14 @@ impl<R> PendingRequests<R> {
             changes: BTreeMap::new(),
             reads: BTreeMap::new(),
             unsynced: VecDeque::new(),
-            queued: 0,
+            queued_bytes: 0,
             deferred: VecDeque::new(),
-            admitted: 0,
-            stuck: false,
+            admitted_bytes: 0,
+            is_wal_blocked: false,
             next_tick: None,
-            tell_at: None,
-            heard: None,
-            told: None,
+            notify_commit_at: None,
+            last_message_at: None,
+            reported_leader: None,
         }
     }
 }
@@ -128,29 +129,32 @@ impl<R: Send + 'static> CombinerWorker for RaftDriver<R> {
 
     /// Steps the core once and dispatches its outputs. Returns the time of the next tick or commit
     /// notification.
-    fn round(&mut self, work: VecDeque<DriverMessage<R>>) -> Option<Instant> {
-        let mut inputs = Vec::with_capacity(work.len() + 1);
-        for item in work {
-            self.take(item, &mut inputs);
+    fn round(&mut self, messages: VecDeque<DriverMessage<R>>) -> Option<Instant> {
+        let mut inputs = Vec::with_capacity(messages.len() + 1);
+        for message in messages {
+            self.handle_message(message, &mut inputs);
         }
-        let ticks = self.ticks(&inputs);
+
+        let ticks = self.due_ticks(&inputs);
         // A follower processes ticks first, so that time that passed before a heartbeat is not
         // counted after it. A leader processes messages first, to learn which followers are still
         // active.
-        let at = if self.core.role() == RaftRole::Follower { 0 } else { inputs.len() };
-        inputs.splice(at..at, ticks);
-        if self.state.tell_at.take_if(|at| Instant::now() >= *at).is_some() {
+        let position = if self.core.role() == RaftRole::Follower { 0 } else { inputs.len() };
+        inputs.splice(position..position, ticks);
+        if self.state.notify_commit_at.take_if(|due_at| Instant::now() >= *due_at).is_some() {
             inputs.push(RaftInput::Tell);
         }
+
         let outputs = self.core.step(inputs);
         if self.core.has_to_tell() {
-            self.state.tell_at.get_or_insert_with(|| Instant::now() + COMMIT_NOTIFY_DELAY);
+            self.state.notify_commit_at.get_or_insert_with(|| Instant::now() + COMMIT_NOTIFY_DELAY);
         } else {
-            self.state.tell_at = None;
+            self.state.notify_commit_at = None;
         }
-        self.carry_out(outputs);
-        self.report();
-        [self.next_tick(), self.state.tell_at].into_iter().flatten().min()
+
+        self.dispatch_outputs(outputs);
+        self.publish_status();
+        [self.next_tick(), self.state.notify_commit_at].into_iter().flatten().min()
     }
 }
 
@@ -163,90 +167,105 @@ impl<R: Send + 'static> RaftDriver<R> {
             self.state.next_tick = None;
             return None;
         }
+
         let tick = self.config.tick;
-        let at = *self.state.next_tick.get_or_insert_with(|| Instant::now() + tick);
+        let due_at = *self.state.next_tick.get_or_insert_with(|| Instant::now() + tick);
         let role = self.core.role();
-        Some(match self.state.heard {
-            _ if role == RaftRole::Leader && self.state.unsynced.is_empty() => at + tick,
-            Some(heard) if role == RaftRole::Follower => at.max(heard + tick * 5 / 2),
-            _ => at,
+        Some(match self.state.last_message_at {
+            _ if role == RaftRole::Leader && self.state.unsynced.is_empty() => due_at + tick,
+            Some(last_message_at) if role == RaftRole::Follower => {
+                due_at.max(last_message_at + tick * 5 / 2)
+            }
+            _ => due_at,
         })
     }
 
     /// Returns the ticks that are due alongside `inputs`, plus `HandOver` if the disk is slow.
-    fn ticks(&mut self, inputs: &[RaftInput]) -> Vec<RaftInput> {
-        let (now, tick) = (Instant::now(), self.config.tick);
-        let mut due = Vec::new();
+    fn due_ticks(&mut self, inputs: &[RaftInput]) -> Vec<RaftInput> {
+        let now = Instant::now();
+        let tick = self.config.tick;
+        let mut ticks = Vec::new();
         if inputs.iter().any(|input| matches!(input, RaftInput::Message(_))) {
-            self.state.heard = Some(now);
+            self.state.last_message_at = Some(now);
         }
-        if let Some(mut at) = self.state.next_tick.filter(|at| now >= *at) {
-            for _ in 0..TICKS_AT_ONCE {
-                if now >= at {
-                    due.push(RaftInput::Tick);
-                    at += tick;
+
+        if let Some(mut due_at) = self.state.next_tick.filter(|due_at| now >= *due_at) {
+            for _ in 0..TICKS_PER_STEP_MAX {
+                if now >= due_at {
+                    ticks.push(RaftInput::Tick);
+                    due_at += tick;
                 }
             }
             // Skip any further ticks missed during a pause: as far as this peer knows, the cluster
             // did not tick either.
-            self.state.next_tick = Some(if now >= at { now + tick } else { at });
+            self.state.next_tick = Some(if now >= due_at { now + tick } else { due_at });
+
             let oldest = self.state.unsynced.front();
-            if oldest.is_some_and(|(_, _, since)| now.duration_since(*since) > SLOW_DISK) {
-                due.push(RaftInput::HandOver);
+            if oldest
+                .is_some_and(|(_, _, submitted_at)| now.duration_since(*submitted_at) > SLOW_DISK)
+            {
+                ticks.push(RaftInput::HandOver);
             }
         }
-        due
+        ticks
     }
 
-    fn take(&mut self, item: DriverMessage<R>, inputs: &mut Vec<RaftInput>) {
-        match item {
+    fn handle_message(&mut self, message: DriverMessage<R>, inputs: &mut Vec<RaftInput>) {
+        match message {
             DriverMessage::Input(input) => {
                 if let RaftInput::Synced { write } = &input {
-                    self.synced(*write);
+                    self.handle_synced(*write);
                 }
                 inputs.push(input);
             }
             DriverMessage::Propose { data, term, pending } => {
                 self.state.deferred.push_back((data, term, pending));
-                self.propose(inputs);
+                self.admit_deferred(inputs);
             }
             DriverMessage::Change { change, pending } => {
-                let id = self.id();
+                let id = self.allocate_id();
                 self.state.changes.insert(id, pending);
                 inputs.push(RaftInput::Change { id, change });
             }
             DriverMessage::Read { pending } => {
-                let id = self.id();
+                let id = self.allocate_id();
                 self.state.reads.insert(id, pending);
                 inputs.push(RaftInput::Read { id });
             }
-            DriverMessage::Room { room, stuck } => {
-                (self.room, self.state.stuck) = (room, stuck);
-                self.propose(inputs);
+            DriverMessage::Capacity { capacity, is_wal_blocked } => {
+                self.capacity = capacity;
+                self.state.is_wal_blocked = is_wal_blocked;
+                self.admit_deferred(inputs);
             }
-            DriverMessage::Named { index } => {
-                self.board.update(|status| status.snapshot_index = index)
+            DriverMessage::SnapshotRecorded { index } => {
+                self.shared_status.update(|status| status.snapshot_index = index)
             }
         }
     }
 
     /// Admits deferred proposals in order, so that a small one never overtakes a large one that has
     /// to wait.
-    fn propose(&mut self, inputs: &mut Vec<RaftInput>) {
+    fn admit_deferred(&mut self, inputs: &mut Vec<RaftInput>) {
         while let Some((data, term, pending)) = self.state.deferred.pop_front() {
             // The inputs before this one cannot win another term, which takes a round of votes.
             if term.is_some_and(|term| term != self.core.term()) {
-                pending.answer(Err(ProposeError::NotLeader { hint: self.core.status().leader }));
+                pending.complete(Err(ProposeError::NotLeader { hint: self.core.status().leader }));
                 continue;
             }
+
             // Also count the proposals admitted in this round, which are not in a write yet.
-            let queued = self.state.queued + self.state.admitted;
-            match disk_admission::admits(self.room, queued, self.config.segment_bytes, data.len()) {
-                _ if self.state.stuck => pending.answer(Err(ProposeError::DiskFull)),
-                DiskAdmission::No => pending.answer(Err(ProposeError::DiskFull)),
+            let queued_bytes = self.state.queued_bytes + self.state.admitted_bytes;
+            match disk_admission::decide(
+                self.capacity,
+                queued_bytes,
+                self.config.segment_bytes,
+                data.len(),
+            ) {
+                _ if self.state.is_wal_blocked => pending.complete(Err(ProposeError::DiskFull)),
+                DiskAdmission::No => pending.complete(Err(ProposeError::DiskFull)),
                 DiskAdmission::Yes => {
-                    self.state.admitted += entry_cost(data.len());
-                    let id = self.id();
+                    self.state.admitted_bytes += entry_cost(data.len());
+                    let id = self.allocate_id();
                     self.state.proposals.insert(id, pending);
                     inputs.push(RaftInput::Propose { id, data });
                 }
@@ -258,28 +277,30 @@ impl<R: Send + 'static> RaftDriver<R> {
         }
     }
 
-    fn id(&mut self) -> u64 {
+    fn allocate_id(&mut self) -> u64 {
         self.state.next_id += 1;
         self.state.next_id
     }
 
-    fn synced(&mut self, write: u64) {
+    fn handle_synced(&mut self, write: u64) {
         while self.state.unsynced.front().is_some_and(|(number, _, _)| *number <= write) {
             if let Some((_, bytes, _)) = self.state.unsynced.pop_front() {
-                self.state.queued -= bytes;
+                self.state.queued_bytes -= bytes;
             }
         }
     }
 
-    fn send_to_applier(&mut self, all: Vec<ApplyItem>) {
-        if !all.is_empty() {
-            let batch = all.into_iter().map(|what| self.pair_with_pending_proposal(what)).collect();
+    fn send_to_applier(&mut self, items: Vec<ApplyItem>) {
+        if !items.is_empty() {
+            let batch =
+                items.into_iter().map(|item| self.pair_with_pending_proposal(item)).collect();
             self.apply.push(ApplyMessage::Batch(batch));
         }
     }
 
-    fn carry_out(&mut self, outputs: RaftOutputs) {
-        self.state.admitted = 0;
+    fn dispatch_outputs(&mut self, outputs: RaftOutputs) {
+        self.state.admitted_bytes = 0;
+
         // Each thread woken here may preempt this one, so the order matters. Callers waiting for a
         // reply come first, then the other peers, which have the longest latency. These messages
         // depend on no pending write. On a follower, WAL writes come before applying, because the
@@ -289,24 +310,25 @@ impl<R: Send + 'static> RaftDriver<R> {
             self.send_to_applier(std::mem::take(&mut apply));
         }
         if let Some(transport) = &self.config.transport {
-            for envelope in outputs.messages {
-                transport.send(envelope);
+            for message in outputs.messages {
+                transport.send(message);
             }
         }
         for write in outputs.writes {
-            let bytes = write.items.iter().map(cost).sum();
+            let bytes = write.items.iter().map(wal_bytes).sum();
             self.state.unsynced.push_back((write.number, bytes, Instant::now()));
-            self.state.queued += bytes;
+            self.state.queued_bytes += bytes;
             self.log.push(LogThreadMessage::Write(write));
         }
         self.send_to_applier(apply);
-        for answer in outputs.answers {
-            match answer {
+
+        for response in outputs.responses {
+            match response {
                 RaftResponse::Refused { id, error } => {
                     if let Some(pending) = self.state.proposals.remove(&id) {
-                        pending.answer(Err(error));
+                        pending.complete(Err(error));
                     } else if let Some(pending) = self.state.changes.remove(&id) {
-                        pending.answer(Err(error));
+                        pending.complete(Err(error));
                     }
                 }
                 RaftResponse::ReadAt { id, index } => {
@@ -316,24 +338,26 @@ impl<R: Send + 'static> RaftDriver<R> {
                 }
                 RaftResponse::ReadRefused { id, error } => {
                     if let Some(pending) = self.state.reads.remove(&id) {
-                        pending.answer(Err(error));
+                        pending.complete(Err(error));
                     }
                 }
             }
         }
-        if let Some((from, mark)) = outputs.fetch_snapshot {
-            let own = self.own.clone();
-            let tell = Box::new(move |input| own.leave(DriverMessage::Input(input)));
-            let (disk, dir) = (self.disk.clone(), self.config.dir.clone());
+
+        if let Some((from, meta)) = outputs.fetch_snapshot {
+            let handle = self.handle.clone();
+            let send_input = Box::new(move |input| handle.enqueue(DriverMessage::Input(input)));
             // Without a transport, no peer could have offered a snapshot. A dropped download is
             // reported as lost.
-            let download = SnapshotDownload::new(mark, disk, dir, tell);
+            let download =
+                SnapshotDownload::new(meta, self.disk.clone(), self.config.dir.clone(), send_input);
             if let Some(transport) = &self.config.transport {
                 transport.fetch(from, download);
             }
         }
+
         if outputs.snapshot_wanted || outputs.snapshot_damaged {
-            self.apply.push(ApplyMessage::SnapshotNow { anew: outputs.snapshot_damaged });
+            self.apply.push(ApplyMessage::SnapshotNow { force: outputs.snapshot_damaged });
         }
     }
 
@@ -341,37 +365,40 @@ impl<R: Send + 'static> RaftDriver<R> {
     /// complete at this point, so its caller is notified here.
     fn pair_with_pending_proposal(
         &mut self,
-        what: ApplyItem,
+        item: ApplyItem,
     ) -> (ApplyItem, Option<PendingProposal<R>>) {
-        let pending = match &what {
+        let pending = match &item {
             ApplyItem::Entry {
                 proposal: Some(id), body: EntryPayload::Members(members), ..
             } => {
                 if let Some(pending) = self.state.changes.remove(id) {
-                    pending.answer(Ok(members.clone()));
+                    pending.complete(Ok(members.clone()));
                 }
                 None
             }
             ApplyItem::Entry { proposal: Some(id), .. } => self.state.proposals.remove(id),
             ApplyItem::Entry { .. } | ApplyItem::Restore(_) => None,
         };
-        (what, pending)
+        (item, pending)
     }
 
-    fn report(&mut self) {
+    fn publish_status(&mut self) {
         let core = self.core.status();
         let leader = Some((core.term, core.leader));
-        if let Some(hook) = self.config.on_leader.as_ref().filter(|_| self.state.told != leader) {
-            self.state.told = leader;
+        if let Some(hook) = &self.config.on_leader
+            && self.state.reported_leader != leader
+        {
+            self.state.reported_leader = leader;
             hook(&core);
         }
-        let disk = if self.state.stuck {
+
+        let disk = if self.state.is_wal_blocked {
             DiskState::ReadOnly
         } else {
-            disk_admission::state(self.room, self.state.queued, self.config.segment_bytes)
+            disk_admission::state(self.capacity, self.state.queued_bytes, self.config.segment_bytes)
         };
-        self.board.update(|status| {
-            status.ready |= core.applied >= self.ready_at;
+        self.shared_status.update(|status| {
+            status.ready |= core.applied >= self.ready_index;
             status.disk = disk;
             status.set_core(core);
         });
@@ -379,9 +406,9 @@ impl<R: Send + 'static> RaftDriver<R> {
 }
 
 /// Returns the maximum WAL space that an item takes, in bytes.
-fn cost(item: &WalItem) -> u64 {
+fn wal_bytes(item: &WalItem) -> u64 {
     match item {
         WalItem::Entry(entry) => entry_cost(entry.data.len() + entry.context.len()),
-        other => other.size_max() as u64,
+        _ => item.size_max() as u64,
     }
 }

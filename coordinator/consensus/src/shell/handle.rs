@@ -42,14 +42,15 @@ pub struct RaftHandle<R: Send + 'static> {
     raft: DriverHandle<R>,
     log: Inbox<LogThreadMessage>,
     apply: Inbox<ApplyMessage<R>>,
-    board: SharedStatus,
+    shared_status: SharedStatus,
     inflight: Arc<InflightLimiter>,
-    limits: (usize, usize),
+    max_proposals: usize,
+    max_proposals_bytes: usize,
     max_entry_bytes: usize,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     /// The peer's threads. `None` after shutdown.
-    work: Mutex<Option<PeerThreads>>,
+    threads: Mutex<Option<PeerThreads>>,
 }
 
 #[derive(Debug)]
@@ -63,31 +64,32 @@ struct PeerThreads {
 }
 
 impl PeerThreads {
-    fn begin<S: StateMachine>(
+    fn spawn_all<S: StateMachine>(
         &mut self,
-        end: &FatalCallback,
-        (raft, driver): (DriverHandle<S::Reply>, RaftDriver<S::Reply>),
+        on_fatal: &FatalCallback,
+        raft: DriverHandle<S::Reply>,
+        driver: RaftDriver<S::Reply>,
         log: LogThread<S::Reply>,
         apply: ApplyThread<S>,
     ) -> io::Result<()> {
         let serve = move || raft.serve(driver).map_err(|WorkerPanicked| panicked("the Raft core"));
-        self.raft = Some(spawn("raft", end.clone(), serve)?);
-        self.spawn_writer_thread("raft-log", end, move || log.run())?;
-        self.spawn_writer_thread("raft-apply", end, move || apply.run())
+        self.raft = Some(spawn("raft", on_fatal.clone(), serve)?);
+        self.spawn_writer_thread("raft-log", on_fatal, move || log.run())?;
+        self.spawn_writer_thread("raft-apply", on_fatal, move || apply.run())
     }
 
     fn spawn_writer_thread(
         &mut self,
         name: &'static str,
-        end: &FatalCallback,
+        on_fatal: &FatalCallback,
         body: impl FnOnce() -> Result<(), FatalError> + Send + 'static,
     ) -> io::Result<()> {
         let lock = self.lock.clone();
-        let holding = move || {
+        let run_with_lock = move || {
             let _lock = lock;
             body()
         };
-        self.writers.push(spawn(name, end.clone(), holding)?);
+        self.writers.push(spawn(name, on_fatal.clone(), run_with_lock)?);
         Ok(())
     }
 }
@@ -107,23 +109,25 @@ pub fn start<S: StateMachine>(
     disk: Arc<dyn Disk>,
     mut machine: S,
 ) -> Result<RaftHandle<S::Reply>, StartError> {
-    let LoadedPeer { identity, log, boot, snapshot, notes, lock } =
-        bootstrap::find(&config, &disk)?;
+    let LoadedPeer { identity, log, initial_state, snapshot, notes, lock } =
+        bootstrap::load_peer(&config, &disk)?;
     let mut snapshot_index = 0;
-    if let Some((mark, bytes)) = snapshot {
-        snapshot_index = mark.index;
+    if let Some((meta, bytes)) = snapshot {
+        snapshot_index = meta.index;
         machine.restore(&bytes).map_err(|source| StartError::Restore {
-            file: config.dir.join(mark.file_name()),
+            file: config.dir.join(meta.file_name()),
             source,
         })?;
     }
-    let commit = boot.commit;
-    let applier = Applier::new(machine, &boot);
-    let core = RaftCore::new(config.core(identity.incarnation), boot)?;
+
+    let commit = initial_state.commit;
+    let applier = Applier::new(machine, &initial_state);
+    let core = RaftCore::new(config.core_config(identity.incarnation), initial_state)?;
+
     let status = core.status();
     // In a single-node cluster, the first entry of the new term commits the whole log.
-    let ready_at = if core.needs_ticks() { commit } else { status.last_index };
-    let board = SharedStatus::new(RaftStatus {
+    let ready_index = if core.needs_ticks() { commit } else { status.last_index };
+    let shared_status = SharedStatus::new(RaftStatus {
         identity,
         role: status.role,
         term: status.term,
@@ -134,24 +138,26 @@ pub fn start<S: StateMachine>(
         last_index: status.last_index,
         last_durable: status.last_durable,
         snapshot_index,
-        disk: disk_admission::state(log.room(), 0, config.segment_bytes),
+        disk: disk_admission::state(log.capacity(), 0, config.segment_bytes),
         members: status.members,
         ready: false,
         stopped: false,
         notes,
     });
 
-    let (raft, log_inbox, apply_inbox) = (DriverHandle::new(), Inbox::new(), Inbox::new());
+    let raft = DriverHandle::new();
+    let log_inbox = Inbox::new();
+    let apply_inbox = Inbox::new();
     let driver = RaftDriver {
         core,
-        own: raft.clone(),
+        handle: raft.clone(),
         log: log_inbox.clone(),
         apply: apply_inbox.clone(),
-        board: board.clone(),
+        shared_status: shared_status.clone(),
         config: config.clone(),
         disk: disk.clone(),
-        room: log.room(),
-        ready_at,
+        capacity: log.capacity(),
+        ready_index,
         state: PendingRequests::new(),
     };
     let on_write = config.on_write.clone();
@@ -163,28 +169,31 @@ pub fn start<S: StateMachine>(
         disk: disk.clone(),
         config: config.clone(),
         reads: BTreeMap::new(),
-        ready_at,
-        saving: None,
-        save_again_at: None,
+        ready_index,
+        snapshot_thread: None,
+        snapshot_retry_at: None,
     };
+
     let handle = RaftHandle {
         raft: raft.clone(),
         log: log_inbox,
         apply: apply_inbox,
-        board,
+        shared_status,
         inflight: Arc::default(),
-        limits: (config.max_proposals, config.max_proposals_bytes),
+        max_proposals: config.max_proposals,
+        max_proposals_bytes: config.max_proposals_bytes,
         max_entry_bytes: config.max_entry_bytes,
         disk,
         dir: config.dir.clone(),
-        work: Mutex::new(None),
+        threads: Mutex::new(None),
     };
-    let end = handle.end(&config.on_fatal);
-    let mut work = PeerThreads { raft: None, writers: Vec::new(), lock: lock.into() };
-    let spawned = work.begin(&end, (raft, driver), log, apply);
+
+    let on_fatal = handle.fatal_callback(&config.on_fatal);
+    let mut threads = PeerThreads { raft: None, writers: Vec::new(), lock: lock.into() };
+    let spawned = threads.spawn_all(&on_fatal, raft, driver, log, apply);
     // Store the threads even if a spawn failed, so that dropping the handle stops those that
     // started.
-    *handle.work.lock().unwrap_or_else(PoisonError::into_inner) = Some(work);
+    *handle.threads.lock().unwrap_or_else(PoisonError::into_inner) = Some(threads);
     spawned.map_err(|source| StartError::Io {
         what: "starting threads for",
         path: config.dir,
@@ -194,72 +203,84 @@ pub fn start<S: StateMachine>(
 }
 
 impl<R: Send + 'static> RaftHandle<R> {
-    /// Proposes appending `data` to the replicated log. `done` receives the state machine's reply
-    /// once the entry is durable, committed and applied, or else an error.
+    /// Proposes appending `data` to the replicated log. `callback` receives the state machine's
+    /// reply once the entry is durable, committed and applied, or else an error.
     ///
     /// Never blocks, but may step the core on the calling thread. The caller must not hold any lock
     /// needed by a completion callback, a hook or the transport.
-    pub fn propose(&self, data: Vec<u8>, done: ProposeCallback<R>) {
-        self.propose_in_term(None, data, done);
+    pub fn propose(&self, data: Vec<u8>, callback: ProposeCallback<R>) {
+        self.propose_in_term(None, data, callback);
     }
 
-    /// Proposes like [`Self::propose`], but fails with `NotLeader` if `term` is given and over.
-    pub fn propose_in_term(&self, term: Option<u64>, data: Vec<u8>, done: ProposeCallback<R>) {
+    /// Proposes like [`Self::propose`], but fails with `NotLeader` if `term` is set and not
+    /// current.
+    pub fn propose_in_term(&self, term: Option<u64>, data: Vec<u8>, callback: ProposeCallback<R>) {
         if data.is_empty() || data.len() > self.max_entry_bytes {
-            let (bytes, limit) = (data.len(), self.max_entry_bytes);
-            return done(Err(ProposeError::TooLarge { bytes, limit }));
+            return callback(Err(ProposeError::TooLarge {
+                bytes: data.len(),
+                limit: self.max_entry_bytes,
+            }));
         }
-        match PendingProposal::admit(&self.inflight, data.len(), self.limits, done) {
-            Ok(pending) => self.raft.bring([DriverMessage::Propose { data, term, pending }]),
-            Err(done) => done(Err(ProposeError::Busy)),
+
+        let admission = PendingProposal::admit(
+            &self.inflight,
+            data.len(),
+            self.max_proposals,
+            self.max_proposals_bytes,
+            callback,
+        );
+        match admission {
+            Ok(pending) => self.raft.submit([DriverMessage::Propose { data, term, pending }]),
+            Err(callback) => callback(Err(ProposeError::Busy)),
         }
     }
 
-    /// Starts a linearizable read. Calls `done` with the applied index once the state machine
+    /// Starts a linearizable read. Calls `callback` with the applied index once the state machine
     /// reflects every write acknowledged before this call.
-    pub fn read_index(&self, done: ReadCallback) {
+    pub fn read_index(&self, callback: ReadCallback) {
         // Queue the read, so that concurrent reads share one ReadIndex request.
-        self.raft.leave(DriverMessage::Read { pending: PendingRead::new(done) });
+        self.raft.enqueue(DriverMessage::Read { pending: PendingRead::new(callback) });
     }
 
-    /// Adds or removes one peer. `done` receives the new membership once the change is committed.
+    /// Adds or removes one peer. `callback` receives the new membership once the change is
+    /// committed.
     ///
     /// Only the leader can change the membership, one change at a time. [`ProposeError::Busy`]
     /// means that another change is in progress, or so recent that some peers may not know of it.
-    pub fn change_members(&self, change: MembershipChange, done: ChangeCallback) {
-        self.raft.leave(DriverMessage::Change { change, pending: PendingChange::new(done) });
+    pub fn change_members(&self, change: MembershipChange, callback: ChangeCallback) {
+        self.raft.enqueue(DriverMessage::Change { change, pending: PendingChange::new(callback) });
     }
 
     /// Transfers leadership, if this peer is the leader and another can take over.
     pub fn hand_over(&self) {
-        self.raft.leave(DriverMessage::Input(RaftInput::HandOver));
+        self.raft.enqueue(DriverMessage::Input(RaftInput::HandOver));
     }
 
     /// Transfers leadership to `peer`, if this peer is the leader. `peer` must be an active voter
     /// and catch up within a second.
     pub fn transfer_leadership_to(&self, peer: PeerId) {
-        self.raft.leave(DriverMessage::Input(RaftInput::HandOverTo(peer)));
+        self.raft.enqueue(DriverMessage::Input(RaftInput::HandOverTo(peer)));
     }
 
     /// Sets whether this peer abstains from leadership. An abstaining peer neither campaigns nor
     /// accepts a transfer. A current leader remains leader until it calls `hand_over`.
-    pub fn set_abstaining(&self, abstains: bool) {
-        self.raft.leave(DriverMessage::Input(RaftInput::Abstain(abstains)));
+    pub fn set_abstaining(&self, is_abstaining: bool) {
+        self.raft.enqueue(DriverMessage::Input(RaftInput::Abstain(is_abstaining)));
     }
 
     /// Sets whether this peer, as leader, allows a cluster of two voters, which tolerates no
     /// failure. Otherwise a second voter is promoted only together with a third, and removing one
     /// of three voters leaves only the leader voting.
     pub fn allow_two(&self, allows: bool) {
-        self.raft.leave(DriverMessage::Input(RaftInput::AllowTwo(allows)));
+        self.raft.enqueue(DriverMessage::Input(RaftInput::AllowTwo(allows)));
     }
 
     /// Returns the sender through which the transport delivers messages from other peers.
     pub fn inlet(&self) -> RaftInputSender {
         let raft = self.raft.clone();
         RaftInputSender(Arc::new(move |input| match input {
-            RaftInput::Message(_) => raft.bring([DriverMessage::Input(input)]),
-            _ => raft.leave(DriverMessage::Input(input)),
+            RaftInput::Message(_) => raft.submit([DriverMessage::Input(input)]),
+            _ => raft.enqueue(DriverMessage::Input(input)),
         }))
     }
 
@@ -268,16 +289,17 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// # Errors
     ///
     /// Fails if the snapshot is missing or corrupt. The other peer will be offered another one.
-    pub fn snapshot_file(&self, mark: &SnapshotMeta) -> io::Result<SnapshotFile> {
-        SnapshotFile::open(self.disk.as_ref(), &self.dir, mark).inspect_err(|error| {
+    pub fn snapshot_file(&self, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
+        SnapshotFile::open(self.disk.as_ref(), &self.dir, meta).inspect_err(|error| {
             tracing::warn!(dir = %self.dir.display(), %error, "failed to open snapshot for transfer");
-            self.raft.leave(DriverMessage::Input(RaftInput::SnapshotDamaged { index: mark.index }));
+            let input = RaftInput::SnapshotDamaged { index: meta.index };
+            self.raft.enqueue(DriverMessage::Input(input));
         })
     }
 
     /// Returns this peer's current status.
     pub fn status(&self) -> RaftStatus {
-        self.board.get()
+        self.shared_status.get()
     }
 
     /// Returns the directory that holds the WAL and snapshots.
@@ -288,12 +310,12 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// Waits until the log found at startup has been replayed. Returns `false` on timeout or if the
     /// peer has stopped.
     pub fn wait_ready(&self, timeout: Duration) -> bool {
-        self.board.wait_ready(timeout)
+        self.shared_status.wait_ready(timeout)
     }
 
     /// Requests a snapshot. None is taken if nothing was applied since the last one.
     pub fn snapshot_now(&self) {
-        self.apply.push(ApplyMessage::SnapshotNow { anew: false });
+        self.apply.push(ApplyMessage::SnapshotNow { force: false });
     }
 
     /// Shuts down gracefully. Writes already passed to the WAL are completed, and pending requests
@@ -305,34 +327,45 @@ impl<R: Send + 'static> RaftHandle<R> {
         self.raft.close();
         self.log.close();
         self.apply.close();
-        let mut work = self.work.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(PeerThreads { raft, writers, lock }) = work.take() else { return };
+
+        let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(PeerThreads { raft, writers, lock }) = threads.take() else { return };
+
         // Never join the current thread: a callback that drops the last reference runs on one of
         // these threads or inside a step.
-        let (own, raft) = (thread::current().id(), raft.filter(|_| !self.raft.is_here()));
-        for thread in raft.into_iter().chain(writers).filter(|thread| thread.thread().id() != own) {
+        let current_id = thread::current().id();
+        let raft = if self.raft.is_current_thread_in_round() { None } else { raft };
+        for thread in
+            raft.into_iter().chain(writers).filter(|thread| thread.thread().id() != current_id)
+        {
             // The thread has already reported any panic through the fatal-error callback.
             let _ = thread.join();
         }
-        self.board.update(|status| status.stopped = true);
+
+        self.shared_status.update(|status| status.stopped = true);
         drop(lock);
     }
 
     /// Returns the fatal-error callback for this peer's threads. It calls `hook` on the first error
     /// only, then stops the whole peer.
-    fn end(&self, hook: &FatalHook) -> FatalCallback {
-        let (raft, log, apply) = (self.raft.clone(), self.log.clone(), self.apply.clone());
-        let (board, hook) = (self.board.clone(), hook.clone());
-        let first = Mutex::new(true);
+    fn fatal_callback(&self, hook: &FatalHook) -> FatalCallback {
+        let raft = self.raft.clone();
+        let log = self.log.clone();
+        let apply = self.apply.clone();
+        let shared_status = self.shared_status.clone();
+        let hook = hook.clone();
+        let is_first_error = Mutex::new(true);
+
         Arc::new(move |fatal: &FatalError| {
-            let mut first = first.lock().unwrap_or_else(PoisonError::into_inner);
-            if std::mem::take(&mut *first) {
+            let mut is_first_error = is_first_error.lock().unwrap_or_else(PoisonError::into_inner);
+            if std::mem::take(&mut *is_first_error) {
                 hook(fatal);
             }
+
             raft.close();
             log.close();
             apply.close();
-            board.update(|status| status.stopped = true);
+            shared_status.update(|status| status.stopped = true);
         })
     }
 }
@@ -382,13 +415,13 @@ impl RaftInputSender {
 
 type FatalCallback = Arc<dyn Fn(&FatalError) + Send + Sync>;
 
-fn panicked(what: &str) -> FatalError {
-    FatalError::Broken(format!("{what} panicked; see the message above"))
+fn panicked(subject: &str) -> FatalError {
+    FatalError::Broken(format!("{subject} panicked; see the message above"))
 }
 
 fn spawn(
     name: &'static str,
-    end: FatalCallback,
+    on_fatal: FatalCallback,
     body: impl FnOnce() -> Result<(), FatalError> + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
     thread::Builder::new().name(name.into()).spawn(move || {
@@ -396,7 +429,7 @@ fn spawn(
         let result = catch_unwind(AssertUnwindSafe(body))
             .unwrap_or_else(|_| Err(panicked(&format!("thread {name}"))));
         if let Err(fatal) = result {
-            end(&fatal);
+            on_fatal(&fatal);
         }
     })
 }

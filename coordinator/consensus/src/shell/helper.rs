@@ -17,15 +17,15 @@ pub(super) struct HelperPanicked(&'static str);
 pub(super) struct HelperThread(Option<JoinHandle<()>>);
 
 impl HelperThread {
-    /// Runs `work` on a new thread called `name`, then calls `done` with the result on the same
+    /// Runs `work` on a new thread called `name`, then calls `on_done` with the result on the same
     /// thread.
     pub(super) fn spawn<T: 'static>(
         name: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
-        done: impl FnOnce(Result<T, HelperPanicked>) + Send + 'static,
+        on_done: impl FnOnce(Result<T, HelperPanicked>) + Send + 'static,
     ) -> io::Result<Self> {
         let body =
-            move || done(catch_unwind(AssertUnwindSafe(work)).map_err(|_| HelperPanicked(name)));
+            move || on_done(catch_unwind(AssertUnwindSafe(work)).map_err(|_| HelperPanicked(name)));
         let thread = thread::Builder::new().name(name.into()).spawn(body)?;
         Ok(Self(Some(thread)))
     }

@@ -12,7 +12,7 @@ pub(super) struct Inbox<T>(Arc<InboxShared<T>>);
 
 struct InboxShared<T> {
     queue: Mutex<InboxQueue<T>>,
-    filled: Condvar,
+    not_empty: Condvar,
 }
 
 struct InboxQueue<T> {
@@ -35,7 +35,7 @@ impl<T> Clone for Inbox<T> {
 impl<T> Inbox<T> {
     pub(super) fn new() -> Self {
         let queue = Mutex::new(InboxQueue { items: VecDeque::new(), closed: false });
-        Self(Arc::new(InboxShared { queue, filled: Condvar::new() }))
+        Self(Arc::new(InboxShared { queue, not_empty: Condvar::new() }))
     }
 
     /// Enqueues an item. A closed inbox drops it, which completes any request waiting on it.
@@ -45,9 +45,10 @@ impl<T> Inbox<T> {
             drop(queue);
             return;
         }
+
         queue.items.push_back(item);
         drop(queue);
-        self.0.filled.notify_one();
+        self.0.not_empty.notify_one();
     }
 
     /// Waits for items and takes them all. Returns an empty queue at the deadline, and `None` once
@@ -61,15 +62,16 @@ impl<T> Inbox<T> {
             if queue.closed {
                 return None;
             }
+
             queue = match deadline {
-                None => self.0.filled.wait(queue).unwrap_or_else(PoisonError::into_inner),
+                None => self.0.not_empty.wait(queue).unwrap_or_else(PoisonError::into_inner),
                 Some(deadline) => {
-                    let left = deadline.saturating_duration_since(Instant::now());
-                    if left.is_zero() {
+                    let timeout = deadline.saturating_duration_since(Instant::now());
+                    if timeout.is_zero() {
                         return Some(VecDeque::new());
                     }
-                    let waited = self.0.filled.wait_timeout(queue, left);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
+                    let result = self.0.not_empty.wait_timeout(queue, timeout);
+                    result.unwrap_or_else(PoisonError::into_inner).0
                 }
             };
         }
@@ -82,7 +84,7 @@ impl<T> Inbox<T> {
     /// Stops accepting items. Those already queued can still be taken.
     pub(super) fn close(&self) {
         self.queue().closed = true;
-        self.0.filled.notify_all();
+        self.0.not_empty.notify_all();
     }
 
     /// Locks the queue. Poisoning is ignored, because no external code runs under the lock and the

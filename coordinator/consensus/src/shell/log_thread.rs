@@ -21,7 +21,7 @@ use crate::{
 
 pub(super) enum LogThreadMessage {
     Write(LogWrite),
-    ReserveMade(io::Result<()>),
+    ReserveAllocated(io::Result<()>),
 }
 
 /// Interval between attempts to allocate a segment on a full disk.
@@ -31,12 +31,12 @@ pub(super) struct LogThread<R: Send + 'static> {
     pub(super) log: WalWriter,
     pub(super) inbox: Inbox<LogThreadMessage>,
     pub(super) raft: DriverHandle<R>,
-    pub(super) held: VecDeque<WalItem>,
-    /// Number of the last write whose items are in `held`.
-    pub(super) held_to: u64,
-    pub(super) making_reserve: Option<HelperThread>,
+    pub(super) held_items: VecDeque<WalItem>,
+    /// Number of the last write whose items are in `held_items`.
+    pub(super) last_held_write: u64,
+    pub(super) reserve_thread: Option<HelperThread>,
     /// Whether the last attempt to allocate the reserve segment found the disk full.
-    pub(super) refused: bool,
+    pub(super) is_disk_full: bool,
     pub(super) retry_at: Option<Instant>,
     pub(super) on_write: Option<WriteHook>,
 }
@@ -48,15 +48,14 @@ impl<R: Send + 'static> LogThread<R> {
         raft: DriverHandle<R>,
         on_write: Option<WriteHook>,
     ) -> Self {
-        let (held, held_to) = (VecDeque::new(), 0);
         Self {
             log,
             inbox,
             raft,
-            held,
-            held_to,
-            making_reserve: None,
-            refused: false,
+            held_items: VecDeque::new(),
+            last_held_write: 0,
+            reserve_thread: None,
+            is_disk_full: false,
             retry_at: None,
             on_write,
         }
@@ -65,18 +64,21 @@ impl<R: Send + 'static> LogThread<R> {
     /// Runs until the inbox is closed and everything that fits on disk is written.
     pub(super) fn run(mut self) -> Result<(), FatalError> {
         self.make_reserve();
-        while let Some(work) = self.inbox.take(self.retry_at) {
+        while let Some(messages) = self.inbox.take(self.retry_at) {
             if self.retry_at.is_some_and(|at| Instant::now() >= at) {
                 self.retry_at = None;
                 self.make_reserve();
             }
-            for item in work {
-                match item {
+
+            for message in messages {
+                match message {
                     LogThreadMessage::Write(write) => {
-                        self.held_to = write.number;
-                        self.held.extend(write.items);
+                        self.last_held_write = write.number;
+                        self.held_items.extend(write.items);
                     }
-                    LogThreadMessage::ReserveMade(made) => self.handle_reserve_allocation(made)?,
+                    LogThreadMessage::ReserveAllocated(result) => {
+                        self.handle_reserve_allocation(result)?
+                    }
                 }
             }
             self.write()?;
@@ -85,39 +87,44 @@ impl<R: Send + 'static> LogThread<R> {
     }
 
     fn write(&mut self) -> Result<(), FatalError> {
-        if !self.held.is_empty() {
-            let named = self.held.iter().any(|item| matches!(item, WalItem::Snapshot(_)));
-            let begun = Instant::now();
-            match self.log.append(self.held.make_contiguous()) {
+        if !self.held_items.is_empty() {
+            let records_snapshot =
+                self.held_items.iter().any(|item| matches!(item, WalItem::Snapshot(_)));
+            let started_at = Instant::now();
+            match self.log.append(self.held_items.make_contiguous()) {
                 Ok(()) => {
                     if let Some(hook) = &self.on_write {
-                        hook(begun.elapsed());
+                        hook(started_at.elapsed());
                     }
-                    self.held.clear();
-                    let synced = DriverMessage::Input(RaftInput::Synced { write: self.held_to });
-                    self.raft.bring([self.room(), synced]);
+                    self.held_items.clear();
+                    let synced =
+                        DriverMessage::Input(RaftInput::Synced { write: self.last_held_write });
+                    self.raft.submit([self.capacity_message(), synced]);
                 }
                 Err(AppendError::Fatal(fatal)) => return Err(fatal),
-                Err(AppendError::NoRoom { written }) => {
-                    self.held.drain(..written);
+                Err(AppendError::NoSpace { written }) => {
+                    self.held_items.drain(..written);
                     self.report_disk_space();
                 }
             }
-            if named {
-                self.tidy()?;
+
+            if records_snapshot {
+                self.compact()?;
             }
         }
+
         self.make_reserve();
         Ok(())
     }
 
     /// After a snapshot is recorded, deletes the segments and snapshot files that precede the
     /// previous snapshot.
-    fn tidy(&mut self) -> Result<(), FatalError> {
-        if self.log.cut()? {
+    fn compact(&mut self) -> Result<(), FatalError> {
+        if self.log.compact()? {
             self.retry_at = None;
         }
-        let snapshots = &self.log.head.snapshots;
+
+        let snapshots = &self.log.metadata.snapshots;
         snapshot::prune(
             self.log.disk.as_ref(),
             &self.log.dir,
@@ -125,26 +132,31 @@ impl<R: Send + 'static> LogThread<R> {
             snapshot::PruneMode::Older,
         )
         .map_err(|e| FatalError::new("tidying", &self.log.dir, e))?;
+
         if let Some(newest) = snapshots.last() {
-            self.raft.leave(DriverMessage::Named { index: newest.index });
+            self.raft.enqueue(DriverMessage::SnapshotRecorded { index: newest.index });
         }
         Ok(())
     }
 
     /// Allocates the reserve segment on a helper thread, because zero-filling it is slow.
     fn make_reserve(&mut self) {
-        if self.log.reserve || self.making_reserve.is_some() || self.retry_at.is_some() {
+        if self.log.has_reserve || self.reserve_thread.is_some() || self.retry_at.is_some() {
             return;
         }
-        let (disk, dir) = (self.log.disk.clone(), self.log.dir.clone());
-        let (bytes, inbox) = (self.log.segment_bytes, self.inbox.clone());
-        let make = move || log::make_reserve(disk.as_ref(), &dir, bytes);
-        let done = move |made: Result<io::Result<()>, HelperPanicked>| {
-            let made = made.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
-            inbox.push(LogThreadMessage::ReserveMade(made));
+
+        let disk = self.log.disk.clone();
+        let dir = self.log.dir.clone();
+        let bytes = self.log.segment_bytes;
+        let inbox = self.inbox.clone();
+        let allocate = move || log::make_reserve(disk.as_ref(), &dir, bytes);
+        let on_done = move |result: Result<io::Result<()>, HelperPanicked>| {
+            let result = result.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
+            inbox.push(LogThreadMessage::ReserveAllocated(result));
         };
-        match HelperThread::spawn("log-reserve", make, done) {
-            Ok(helper) => self.making_reserve = Some(helper),
+
+        match HelperThread::spawn("log-reserve", allocate, on_done) {
+            Ok(helper) => self.reserve_thread = Some(helper),
             Err(error) => {
                 tracing::warn!(%error, "failed to spawn thread to allocate the next WAL segment; will retry");
                 self.retry_at = Some(Instant::now() + RETRY_INTERVAL);
@@ -152,34 +164,39 @@ impl<R: Send + 'static> LogThread<R> {
         }
     }
 
-    fn handle_reserve_allocation(&mut self, made: io::Result<()>) -> Result<(), FatalError> {
-        self.making_reserve = None;
-        match made {
-            Ok(()) => (self.log.reserve, self.refused) = (true, false),
+    fn handle_reserve_allocation(&mut self, result: io::Result<()>) -> Result<(), FatalError> {
+        self.reserve_thread = None;
+        match result {
+            Ok(()) => {
+                self.log.has_reserve = true;
+                self.is_disk_full = false;
+            }
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 tracing::error!(dir = %self.log.dir.display(), "failed to allocate the next WAL segment: disk is full");
-                self.refused = true;
+                self.is_disk_full = true;
                 self.retry_at = Some(Instant::now() + RETRY_INTERVAL);
             }
             Err(error) => {
                 return Err(FatalError::new("creating a segment in", &self.log.dir, error));
             }
         }
+
         self.report_disk_space();
         Ok(())
     }
 
     fn report_disk_space(&self) {
-        self.raft.leave(self.room());
+        self.raft.enqueue(self.capacity_message());
     }
 
-    fn room(&self) -> DriverMessage<R> {
-        let mut room = self.log.room();
-        if room.reserve == ReserveState::Refused && !self.refused {
-            room.reserve = ReserveState::Making;
+    fn capacity_message(&self) -> DriverMessage<R> {
+        let mut capacity = self.log.capacity();
+        if capacity.reserve == ReserveState::DiskFull && !self.is_disk_full {
+            capacity.reserve = ReserveState::Allocating;
         }
+
         // While pending items cannot be written, no new proposals may be admitted.
-        let stuck = self.refused && !self.held.is_empty();
-        DriverMessage::Room { room, stuck }
+        let is_wal_blocked = self.is_disk_full && !self.held_items.is_empty();
+        DriverMessage::Capacity { capacity, is_wal_blocked }
     }
 }

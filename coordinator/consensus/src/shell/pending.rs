@@ -31,39 +31,40 @@ pub(super) struct InflightLimiter {
 
 /// A proposal waiting for its result. If dropped, it completes with `Stopped`.
 pub(super) struct PendingProposal<R> {
-    done: Option<ProposeCallback<R>>,
+    callback: Option<ProposeCallback<R>>,
     inflight: Arc<InflightLimiter>,
     bytes: usize,
 }
 
 impl<R> PendingProposal<R> {
-    /// Counts the proposal against the limits. Returns `done` as the error if they would be
+    /// Counts the proposal against the limits. Returns `callback` as the error if they would be
     /// exceeded.
     pub(super) fn admit(
         inflight: &Arc<InflightLimiter>,
         bytes: usize,
-        (count_max, bytes_max): (usize, usize),
-        done: ProposeCallback<R>,
+        count_max: usize,
+        bytes_max: usize,
+        callback: ProposeCallback<R>,
     ) -> Result<Self, ProposeCallback<R>> {
         let count = inflight.count.fetch_add(1, Ordering::Relaxed) + 1;
-        let sum = inflight.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let total_bytes = inflight.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         // A single proposal is always admitted, whatever its size.
-        if count > count_max || (count > 1 && sum > bytes_max) {
+        if count > count_max || (count > 1 && total_bytes > bytes_max) {
             inflight.release(bytes);
-            return Err(done);
+            return Err(callback);
         }
-        Ok(Self { done: Some(done), inflight: inflight.clone(), bytes })
+        Ok(Self { callback: Some(callback), inflight: inflight.clone(), bytes })
     }
 
-    pub(super) fn answer(mut self, result: Result<R, ProposeError>) {
+    pub(super) fn complete(mut self, result: Result<R, ProposeError>) {
         self.finish(result);
     }
 
     fn finish(&mut self, result: Result<R, ProposeError>) {
-        if let Some(done) = self.done.take() {
+        if let Some(callback) = self.callback.take() {
             // Release before the callback, so that the caller's next proposal finds the slot free.
             self.inflight.release(self.bytes);
-            done(result);
+            callback(result);
         }
     }
 }
@@ -104,17 +105,17 @@ impl StoppedError for ProposeError {
 }
 
 impl<T, E: StoppedError> PendingResponse<T, E> {
-    pub(super) fn new(done: ResultCallback<T, E>) -> Self {
-        Self(Some(done))
+    pub(super) fn new(callback: ResultCallback<T, E>) -> Self {
+        Self(Some(callback))
     }
 
-    pub(super) fn answer(mut self, result: Result<T, E>) {
+    pub(super) fn complete(mut self, result: Result<T, E>) {
         self.finish(result);
     }
 
     fn finish(&mut self, result: Result<T, E>) {
-        if let Some(done) = self.0.take() {
-            done(result);
+        if let Some(callback) = self.0.take() {
+            callback(result);
         }
     }
 }

@@ -77,9 +77,9 @@ impl SharedStatus {
     /// Updates the status, and wakes waiters if `ready` or `stopped` changed.
     pub(super) fn update(&self, change: impl FnOnce(&mut RaftStatus)) {
         let mut status = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = (status.ready, status.stopped);
+        let previous = (status.ready, status.stopped);
         change(&mut status);
-        if before != (status.ready, status.stopped) {
+        if previous != (status.ready, status.stopped) {
             self.0.1.notify_all();
         }
     }
@@ -90,12 +90,12 @@ impl SharedStatus {
         let deadline = Instant::now() + timeout;
         let mut status = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         while !status.ready && !status.stopped {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 break;
             }
-            let waited = self.0.1.wait_timeout(status, left);
-            status = waited.unwrap_or_else(PoisonError::into_inner).0;
+            let result = self.0.1.wait_timeout(status, remaining);
+            status = result.unwrap_or_else(PoisonError::into_inner).0;
         }
         status.ready && !status.stopped
     }

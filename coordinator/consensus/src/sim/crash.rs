@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::file_system::{PendingWrite, SimFile, SimFileSystem, put};
+use super::file_system::{PendingWrite, SimFile, SimFileSystem, write_into};
 use crate::log::sector::SECTOR;
 
 /// What survives a simulated power failure. Unsynced writes are ordered by when they were made,
@@ -22,86 +22,90 @@ pub enum CrashMode {
 }
 
 /// Splits a write at sector boundaries, as a disk does.
-pub(super) fn pieces(write: &PendingWrite) -> impl Iterator<Item = (usize, &[u8])> {
-    let mut at = 0;
+pub(super) fn split_at_sectors(write: &PendingWrite) -> impl Iterator<Item = (usize, &[u8])> {
+    let mut position = 0;
     std::iter::from_fn(move || {
-        let rest = write.bytes.get(at..).filter(|rest| !rest.is_empty())?;
-        let offset = write.offset + at;
+        let rest = write.bytes.get(position..).filter(|rest| !rest.is_empty())?;
+        let offset = write.offset + position;
         let count = (SECTOR - offset % SECTOR).min(rest.len());
-        at += count;
+        position += count;
         Some((offset, &rest[..count]))
     })
 }
 
-pub(super) fn after(world: &SimFileSystem, plan: &CrashMode) -> SimFileSystem {
-    let mut coin = CrashRng(match plan {
+pub(super) fn simulate_crash(fs: &SimFileSystem, mode: &CrashMode) -> SimFileSystem {
+    let mut rng = CrashRng(match mode {
         CrashMode::Seeded(seed) => *seed,
         _ => 0,
     });
-    let mut names = world.durable_names.clone();
-    for op in &world.name_ops {
-        let keep = match plan {
+    let mut names = fs.durable_names.clone();
+    for op in &fs.name_ops {
+        let survives = match mode {
             CrashMode::KeepNothing => false,
-            CrashMode::Seeded(_) => coin.flip_coin(),
+            CrashMode::Seeded(_) => rng.flip_coin(),
             CrashMode::KeepAll | CrashMode::Bytes(_) | CrashMode::Sectors(_) => true,
         };
-        if keep {
+        if survives {
             op.apply(&mut names);
         }
     }
 
-    let mut bytes: BTreeMap<u64, Vec<u8>> =
-        world.files.iter().map(|(id, file)| (*id, file.durable.clone())).collect();
-    let mut writes: Vec<(u64, &PendingWrite)> = world
+    let mut contents: BTreeMap<u64, Vec<u8>> =
+        fs.files.iter().map(|(id, file)| (*id, file.durable.clone())).collect();
+    let mut writes: Vec<(u64, &PendingWrite)> = fs
         .files
         .iter()
         .flat_map(|(id, file)| file.pending.iter().map(move |write| (*id, write)))
         .collect();
     writes.sort_by_key(|(_, write)| write.order);
-    let (mut passed, mut sector) = (0_usize, 0_u32);
+
+    let mut bytes_seen = 0_usize;
+    let mut sector = 0_u32;
     for (id, write) in writes {
-        let file = bytes.get_mut(&id).expect("both maps contain the same files");
-        for (offset, piece) in pieces(write) {
-            let keep = match plan {
+        let file = contents.get_mut(&id).expect("both maps contain the same files");
+        for (offset, piece) in split_at_sectors(write) {
+            let surviving_bytes = match mode {
                 CrashMode::KeepNothing => 0,
                 CrashMode::KeepAll => piece.len(),
-                CrashMode::Bytes(count) => count.saturating_sub(passed).min(piece.len()),
+                CrashMode::Bytes(count) => count.saturating_sub(bytes_seen).min(piece.len()),
                 CrashMode::Sectors(mask) if sector < 64 && mask >> sector & 1 == 1 => piece.len(),
                 CrashMode::Sectors(_) => 0,
-                CrashMode::Seeded(_) => piece.len() * usize::from(coin.flip_coin()),
+                CrashMode::Seeded(_) => piece.len() * usize::from(rng.flip_coin()),
             };
-            if keep > 0 {
-                put(file, offset, &piece[..keep]);
+            if surviving_bytes > 0 {
+                write_into(file, offset, &piece[..surviving_bytes]);
             }
-            passed += piece.len();
+            bytes_seen += piece.len();
             sector += 1;
         }
     }
-    file_system_after_crash(world, names, bytes)
+
+    file_system_after_crash(fs, names, contents)
 }
 
 fn file_system_after_crash(
-    world: &SimFileSystem,
+    fs: &SimFileSystem,
     names: BTreeMap<std::path::PathBuf, u64>,
-    mut bytes: BTreeMap<u64, Vec<u8>>,
+    mut contents: BTreeMap<u64, Vec<u8>>,
 ) -> SimFileSystem {
-    let named: BTreeSet<u64> = names.values().copied().collect();
-    bytes.retain(|id, _| named.contains(id));
-    let files = bytes
+    let linked_ids: BTreeSet<u64> = names.values().copied().collect();
+    contents.retain(|id, _| linked_ids.contains(id));
+    let files = contents
         .into_iter()
         .map(|(id, durable)| {
             let current = durable.clone();
             (id, SimFile { durable, current, pending: Vec::new() })
         })
         .collect();
+
     SimFileSystem {
         files,
         durable_names: names.clone(),
         names,
-        dirs: world.dirs.clone(),
-        capacity: world.capacity,
-        next_file: world.next_file,
-        next_write: world.next_write,
+        dirs: fs.dirs.clone(),
+        capacity: fs.capacity,
+        next_file: fs.next_file,
+        next_write: fs.next_write,
         ..SimFileSystem::default()
     }
 }

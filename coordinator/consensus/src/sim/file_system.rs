@@ -21,7 +21,7 @@ pub(super) struct SimFileSystem {
     pub(super) locks: BTreeSet<PathBuf>,
     pub(super) operations: u64,
     pub(super) faults: BTreeMap<u64, DiskFault>,
-    pub(super) dead: bool,
+    pub(super) is_powered_off: bool,
     pub(super) capacity: Option<u64>,
     pub(super) next_file: u64,
     /// Counter that orders unsynced writes across all files.
@@ -74,24 +74,25 @@ impl NameOp {
     }
 }
 
-pub(super) fn put(into: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+pub(super) fn write_into(contents: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
-    if into.len() < end {
-        into.resize(end, 0);
+    if contents.len() < end {
+        contents.resize(end, 0);
     }
-    into[offset..end].copy_from_slice(bytes);
+    contents[offset..end].copy_from_slice(bytes);
 }
 
 impl SimFileSystem {
     /// Counts an operation and returns the fault injected for it, if any.
-    pub(super) fn begin(&mut self) -> io::Result<()> {
+    pub(super) fn begin_operation(&mut self) -> io::Result<()> {
         let number = self.operations;
         self.operations += 1;
         let fault = self.faults.remove(&number);
-        self.dead |= fault == Some(DiskFault::PowerCut);
-        if self.dead {
+        self.is_powered_off |= fault == Some(DiskFault::PowerCut);
+        if self.is_powered_off {
             return Err(io::Error::other("simulated power cut"));
         }
+
         match fault {
             Some(DiskFault::Io) => Err(io::Error::other("simulated I/O error")),
             Some(DiskFault::NoSpace) => Err(io::ErrorKind::StorageFull.into()),
@@ -119,9 +120,10 @@ impl SimFileSystem {
     }
 
     pub(super) fn sync_names(&mut self, dir: &Path, succeeds: bool) {
-        if self.dead {
+        if self.is_powered_off {
             return;
         }
+
         let (synced, rest): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.name_ops).into_iter().partition(|op| op.dir() == Some(dir));
         self.name_ops = rest;
@@ -145,7 +147,8 @@ impl SimFileSystem {
         if growth > 0 && self.capacity.is_some_and(|capacity| used + growth > capacity) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        put(&mut file.current, offset, bytes);
+
+        write_into(&mut file.current, offset, bytes);
         file.pending.push(PendingWrite { order, offset, bytes: bytes.to_vec() });
         self.next_write += 1;
         Ok(())
@@ -154,13 +157,14 @@ impl SimFileSystem {
     /// Syncs a file. A failed sync discards the pending writes, because their pages are marked
     /// clean afterwards. After a power failure, the `CrashMode` decides what happens to them.
     pub(super) fn sync(&mut self, id: u64, succeeds: bool) {
-        if self.dead {
+        if self.is_powered_off {
             return;
         }
+
         let Some(file) = self.files.get_mut(&id) else { return };
         for write in std::mem::take(&mut file.pending) {
             if succeeds {
-                put(&mut file.durable, write.offset, &write.bytes);
+                write_into(&mut file.durable, write.offset, &write.bytes);
             }
         }
     }
@@ -168,6 +172,6 @@ impl SimFileSystem {
     pub(super) fn unsynced(&self) -> (usize, usize) {
         let writes = || self.files.values().flat_map(|file| &file.pending);
         let bytes = writes().map(|write| write.bytes.len()).sum();
-        (bytes, writes().map(|write| super::crash::pieces(write).count()).sum())
+        (bytes, writes().map(|write| super::crash::split_at_sectors(write).count()).sum())
     }
 }

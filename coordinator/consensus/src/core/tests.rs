@@ -147,8 +147,8 @@ impl FuzzRng {
         message.set_entries(entries.into());
         if kind == MessageType::MsgSnapshot || self.one_in(50) {
             let term = if self.one_in(4) { self.near(raft.term) } else { message.log_term.max(1) };
-            let mark = SnapshotMeta::of(index, term, self.members(), b"state");
-            message.set_snapshot(tail::name(&mark));
+            let meta = SnapshotMeta::for_state(index, term, self.members(), b"state");
+            message.set_snapshot(tail::to_raft_snapshot(&meta));
         }
         message
     }
@@ -175,10 +175,10 @@ impl PendingIo {
         for what in &out.apply {
             self.handed = match what {
                 ApplyItem::Entry { index, .. } => *index,
-                ApplyItem::Restore(mark) => mark.index,
+                ApplyItem::Restore(meta) => meta.index,
             };
         }
-        let fetched = out.fetch_snapshot.as_ref().map(|(_, mark)| mark.index);
+        let fetched = out.fetch_snapshot.as_ref().map(|(_, meta)| meta.index);
         self.fetched = fetched.or(self.fetched);
     }
 }
@@ -190,7 +190,7 @@ fn begin(dice: &mut FuzzRng) -> RaftCore {
         2 => Members { learners: vec![2], ..Members::with_only_voters(vec![1]) },
         _ => Members::with_only_voters(vec![1, 2, 3]),
     };
-    let boot = InitialState {
+    let initial_state = InitialState {
         term: 3,
         vote: 0,
         commit: 1 + dice.below(5),
@@ -200,7 +200,7 @@ fn begin(dice: &mut FuzzRng) -> RaftCore {
         entries: (2..8).map(|index| dice.entry(index, 1 + index / 4)).collect(),
         snapshot: None,
     };
-    RaftCore::new(CoreConfig::new(PeerId(1), 1), boot).expect("it starts")
+    RaftCore::new(CoreConfig::new(PeerId(1), 1), initial_state).expect("it starts")
 }
 
 fn live(seed: u64) -> u64 {
