@@ -92,7 +92,7 @@ pub struct AgentCertificate {
 pub struct Ca {
     certificate: CertificateDer<'static>,
     /// The certificates of the issuers above this CA, nearest first.
-    above: Vec<CertificateDer<'static>>,
+    issuers: Vec<CertificateDer<'static>>,
     pin: CaPin,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -104,15 +104,16 @@ impl fmt::Debug for Ca {
 }
 
 impl Ca {
-    /// Creates a self-signed CA for the cluster named `group`, valid from `now`.
-    pub fn create(group: &str, now: SystemTime) -> Result<Self, CaError> {
-        let subject = format!("Runyard CA {group}");
-        let failed = |source| CaError::Sign { subject: subject.clone(), source };
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
+    /// Creates a self-signed CA for the cluster named `cluster_name`, valid from `now`.
+    pub fn create(cluster_name: &str, now: SystemTime) -> Result<Self, CaError> {
+        let subject = format!("Runyard CA {cluster_name}");
+        let sign_error = |source| CaError::Sign { subject: subject.clone(), source };
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(sign_error)?;
         let mut params = params(&subject, now, CA_LIFETIME);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let certificate = CertificateDer::from(params.self_signed(&key).map_err(failed)?);
+
+        let certificate = CertificateDer::from(params.self_signed(&key).map_err(sign_error)?);
         Self::assemble(certificate, key)
     }
 
@@ -126,8 +127,8 @@ impl Ca {
     /// key.
     pub fn from_pem(certificates: &str, key: &[u8]) -> Result<Self, CaError> {
         let mut certificates = pem::certificates(certificates)?.into_iter();
-        let own = certificates.next().ok_or(PemError::Missing("CERTIFICATE"))?;
-        Ok(Self { above: certificates.collect(), ..Self::from_der(&own, key)? })
+        let ca_certificate = certificates.next().ok_or(PemError::Missing("CERTIFICATE"))?;
+        Ok(Self { issuers: certificates.collect(), ..Self::from_der(&ca_certificate, key)? })
     }
 
     /// Returns the CA certificate followed by those of its issuers, as PEM.
@@ -142,31 +143,36 @@ impl Ca {
         if parsed.public_key().subject_public_key.as_ref() != key.public_key_raw() {
             return Err(CaError::KeyMismatch);
         }
+
         let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(CaError::Unusable)?;
-        Ok(Self { certificate, above: Vec::new(), pin, issuer })
+        Ok(Self { certificate, issuers: Vec::new(), pin, issuer })
     }
 
     /// Returns the CA certificate.
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
+
     /// Returns the subject name of the CA certificate.
     pub fn name(&self) -> String {
         external::subject(&self.certificate)
     }
+
     /// Returns the subject and expiry time of the certificate in the CA's chain that expires first.
     /// The time is in milliseconds since the Unix epoch.
     pub fn earliest_chain_expiry(&self) -> Option<(String, u64)> {
-        let ends = self.chain().filter_map(|certificate| {
+        let expiries = self.chain().filter_map(|certificate| {
             let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
             Some((parsed.subject().to_string(), CertValidity::of(certificate).ok()?.not_after_ms))
         });
-        ends.min_by_key(|(_, end_ms)| *end_ms)
+        expiries.min_by_key(|(_, expires_ms)| *expires_ms)
     }
+
     /// Returns the CA's private key as PKCS #8 DER. It is secret: encrypt it before storing it.
     pub fn key_der(&self) -> &[u8] {
         self.issuer.key().serialized_der()
     }
+
     /// Returns the SHA-256 digest of the CA's public key, which join tokens carry.
     pub fn pin(&self) -> CaPin {
         self.pin
@@ -178,9 +184,9 @@ impl Ca {
     pub fn issue_server(&self, hosts: &[String], now: SystemTime) -> Result<TlsIdentity, CaError> {
         let mut params = params("Runyard server", now, SERVER_LIFETIME);
         let names = [USER_SERVER_NAME, ROAMING_SERVER_NAME, AGENT_SERVER_NAME];
-        params.subject_alt_names = names.map(dns).into_iter().collect::<Result<_, _>>()?;
+        params.subject_alt_names = names.map(dns_san).into_iter().collect::<Result<_, _>>()?;
         for host in hosts {
-            params.subject_alt_names.push(host_name(host)?);
+            params.subject_alt_names.push(host_san(host)?);
         }
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         self.issue("Runyard server", params)
@@ -192,20 +198,20 @@ impl Ca {
         if !self.chain().any(external::has_name_constraints) {
             return true;
         }
-        let trial = self.issue_server(&[host.to_owned()], now);
-        trial.is_ok_and(|trial| external::verify_server_trusted(self, &trial, now).is_ok())
+        let identity = self.issue_server(&[host.to_owned()], now);
+        identity.is_ok_and(|identity| external::verify_server_trusted(self, &identity, now).is_ok())
     }
 
     /// Returns the CA certificate followed by those of its issuers.
     fn chain(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
-        std::iter::once(&self.certificate).chain(&self.above)
+        std::iter::once(&self.certificate).chain(&self.issuers)
     }
 
     /// Issues a coordinator's identity for the peer port 7444, which uses mutual TLS.
     pub fn issue_peer(&self, id: u64, now: SystemTime) -> Result<TlsIdentity, CaError> {
         let subject = format!("Runyard peer {id}");
         let mut params = params(&subject, now, SERVER_LIFETIME);
-        params.subject_alt_names = vec![dns(PEER_SERVER_NAME)?, uri(&CertRole::Peer(id))?];
+        params.subject_alt_names = vec![dns_san(PEER_SERVER_NAME)?, role_san(&CertRole::Peer(id))?];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(&subject, params)
@@ -234,11 +240,13 @@ impl Ca {
         let key = requested_key(request)?;
         let subject = format!("Runyard agent {node}");
         let mut params = params(&subject, now, lifetime);
-        params.subject_alt_names = vec![uri(&CertRole::Agent(node.clone()))?];
+        params.subject_alt_names = vec![role_san(&CertRole::Agent(node.clone()))?];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+
         let signed = params
             .signed_by(&key, &self.issuer)
             .map_err(|source| CaError::Sign { subject, source })?;
+
         let expires_ms = since_epoch(now + lifetime).as_secs().saturating_mul(1_000);
         let fingerprint = Digest::of(&key.subject_public_key_info());
         Ok(AgentCertificate { certificate: signed.into(), fingerprint, expires_ms })
@@ -249,14 +257,14 @@ impl Ca {
     fn presented_chain(&self, leaf: CertificateDer<'static>) -> Vec<CertificateDer<'static>> {
         [leaf, self.certificate.clone()]
             .into_iter()
-            .chain(self.above.iter().filter(|above| !external::is_root(above)).cloned())
+            .chain(self.issuers.iter().filter(|issuer| !external::is_root(issuer)).cloned())
             .collect()
     }
 
     fn issue(&self, subject: &str, params: CertificateParams) -> Result<TlsIdentity, CaError> {
-        let failed = |source| CaError::Sign { subject: subject.into(), source };
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
-        let leaf = params.signed_by(&key, &self.issuer).map_err(failed)?;
+        let sign_error = |source| CaError::Sign { subject: subject.into(), source };
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(sign_error)?;
+        let leaf = params.signed_by(&key, &self.issuer).map_err(sign_error)?;
         Ok(TlsIdentity {
             chain: self.presented_chain(leaf.into()),
             key: PrivatePkcs8KeyDer::from(key).into(),
@@ -270,16 +278,19 @@ fn requested_key(request: &[u8]) -> Result<SubjectPublicKeyInfo, CaError> {
     if request.len() > REQUEST_BYTES_MAX {
         return Err(unreadable());
     }
+
     let (rest, parsed) = X509CertificationRequest::from_der(request).map_err(|_| unreadable())?;
     if !rest.is_empty() {
         return Err(unreadable());
     }
+
     // Check the key type first, to avoid wasting time on verifying a huge RSA key's signature.
     let key = SubjectPublicKeyInfo::from_der(parsed.certification_request_info.subject_pki.raw)
         .map_err(|_| CaError::KeyKind)?;
     if key.algorithm() != &PKCS_ECDSA_P256_SHA256 {
         return Err(CaError::KeyKind);
     }
+
     parsed.verify_signature().map_err(|_| CaError::NotPossessed)?;
     Ok(key)
 }
@@ -297,25 +308,25 @@ fn params(subject: &str, now: SystemTime, lifetime: Duration) -> CertificatePara
 }
 
 /// Returns the time since the Unix epoch in whole seconds, the resolution of certificate times.
-fn since_epoch(at: SystemTime) -> Duration {
-    Duration::from_secs(at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
+fn since_epoch(time: SystemTime) -> Duration {
+    Duration::from_secs(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }
 
-fn host_name(host: &str) -> Result<SanType, CaError> {
+fn host_san(host: &str) -> Result<SanType, CaError> {
     match host.parse::<IpAddr>() {
         Ok(ip) => Ok(SanType::IpAddress(ip)),
         Err(_) => {
             rustls::pki_types::DnsName::try_from(host).map_err(|_| CaError::Name(host.into()))?;
-            dns(host)
+            dns_san(host)
         }
     }
 }
 
-fn dns(name: &str) -> Result<SanType, CaError> {
+fn dns_san(name: &str) -> Result<SanType, CaError> {
     Ia5String::try_from(name).map(SanType::DnsName).map_err(|_| CaError::Name(name.into()))
 }
 
-fn uri(role: &CertRole) -> Result<SanType, CaError> {
+fn role_san(role: &CertRole) -> Result<SanType, CaError> {
     let text = role.to_string();
     Ia5String::try_from(text.as_str()).map(SanType::URI).map_err(|_| CaError::Name(text))
 }
@@ -357,8 +368,10 @@ mod tests {
         let mut greedy = CertificateParams::default();
         greedy.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         greedy.distinguished_name.push(DnType::CommonName, "root");
-        greedy.subject_alt_names =
-            vec![uri(&CertRole::Peer(1)).expect("a URI"), dns(USER_SERVER_NAME).expect("a name")];
+        greedy.subject_alt_names = vec![
+            role_san(&CertRole::Peer(1)).expect("a URI"),
+            dns_san(USER_SERVER_NAME).expect("a name"),
+        ];
         greedy.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let request = greedy.serialize_request(&key).expect("a request");
         let issued = ca.sign_agent(request.der(), &node(), now()).expect("signed");

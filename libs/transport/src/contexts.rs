@@ -82,20 +82,21 @@ struct CredentialsToml {
 impl CredentialsFile {
     /// Reads a context file. Fails if other users have access to it.
     pub fn load(path: &Path) -> Result<Self, ContextError> {
-        let shown = || path.display().to_string();
+        let display_path = || path.display().to_string();
         let stored: CredentialsToml =
             toml::from_str(&read_secret(path)?).map_err(|mut source| {
                 // The error would otherwise quote the offending line, which may contain the token.
                 source.set_input(None);
-                ContextError::Malformed { path: shown(), source }
+                ContextError::Malformed { path: display_path(), source }
             })?;
+
         let ca = trusted_cas_from_pem(&stored.ca)
-            .map_err(|source| ContextError::Ca { path: shown(), source })?;
+            .map_err(|source| ContextError::Ca { path: display_path(), source })?;
         let token = stored
             .token
             .map(|text| text.parse())
             .transpose()
-            .map_err(|source| ContextError::Token { path: shown(), source })?;
+            .map_err(|source| ContextError::Token { path: display_path(), source })?;
         Ok(Self { addresses: stored.addresses, ca, token })
     }
 
@@ -177,18 +178,19 @@ impl ContextStore {
     /// Deletes the context `name`, and unsets it if it is the current one.
     pub fn remove(&self, name: &Name) -> Result<(), ContextError> {
         let _lock = self.lock();
-        let removed = |path: PathBuf| fs_err::remove_file(path).map_err(SecretFileError::Io);
-        match removed(self.path(name)) {
+        let remove_file = |path: PathBuf| fs_err::remove_file(path).map_err(SecretFileError::Io);
+        match remove_file(self.path(name)) {
             Err(SecretFileError::Io(error)) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Err(ContextError::Unknown {
                     name: name.clone(),
                     folder: self.folder.clone(),
                 });
             }
-            done => done?,
+            result => result?,
         }
+
         if self.current()?.as_ref() == Some(name) {
-            removed(self.folder.join("current"))?;
+            remove_file(self.folder.join("current"))?;
         }
         Ok(())
     }
@@ -208,6 +210,7 @@ impl ContextStore {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(SecretFileError::Io(error).into()),
         };
+
         let mut names: Vec<Name> = entries
             .filter_map(|entry| {
                 let file = entry.ok()?.file_name();

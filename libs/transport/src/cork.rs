@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 /// How long a connection counts as busy after a write. A client that waits for each response before
 /// its next request is slower than this.
-const BUSY: Duration = Duration::from_micros(250);
+const BUSY_WINDOW: Duration = Duration::from_micros(250);
 /// Writes of at least this many bytes are never delayed.
-const ENOUGH_BYTES: usize = 4 << 10;
+const LARGE_WRITE_BYTES: usize = 4 << 10;
 
 /// The time of a connection's last write, cleared once the connection has yielded.
 #[derive(Debug, Default)]
@@ -27,8 +27,9 @@ impl Cork {
         bytes: usize,
         now: Instant,
     ) -> Poll<()> {
-        let is_busy = self.0.take().is_some_and(|last| now.duration_since(last) < BUSY);
-        if is_busy && bytes < ENOUGH_BYTES {
+        let is_busy =
+            self.0.take().is_some_and(|last_write| now.duration_since(last_write) < BUSY_WINDOW);
+        if is_busy && bytes < LARGE_WRITE_BYTES {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -37,7 +38,7 @@ impl Cork {
 
     /// Records the result of a write. A write to a full socket does not count: hyper tries twice
     /// per poll and would wake itself forever.
-    pub(crate) fn note<T>(&mut self, written: Poll<T>, now: Instant) -> Poll<T> {
+    pub(crate) fn record_write<T>(&mut self, written: Poll<T>, now: Instant) -> Poll<T> {
         self.0 = written.is_ready().then_some(now);
         written
     }
@@ -68,12 +69,12 @@ mod tests {
         let mut waits = |after, bytes| {
             now += after;
             let open = cork.poll_write_allowed(&Context::from_waker(&waker), bytes, now);
-            open.is_pending() || cork.note(open, now).is_pending()
+            open.is_pending() || cork.record_write(open, now).is_pending()
         };
         assert!(!waits(Duration::ZERO, 100), "the first");
-        assert!(!waits(BUSY, 100), "one of a lone caller");
-        assert!(!waits(Duration::ZERO, ENOUGH_BYTES));
-        assert!(waits(BUSY / 2, 100));
+        assert!(!waits(BUSY_WINDOW, 100), "one of a lone caller");
+        assert!(!waits(Duration::ZERO, LARGE_WRITE_BYTES));
+        assert!(waits(BUSY_WINDOW / 2, 100));
         assert!(!waits(Duration::ZERO, 100));
         assert!(waits(Duration::ZERO, 100));
         assert_eq!(woken.0.load(Ordering::Relaxed), 2, "nobody else would wake it");
@@ -84,10 +85,10 @@ mod tests {
         let woken = Arc::new(WakeCounter::default());
         let waker = Waker::from(Arc::clone(&woken));
         let (mut cork, now) = (Cork::default(), Instant::now());
-        let _ = cork.note(Poll::Ready(()), now);
+        let _ = cork.record_write(Poll::Ready(()), now);
         for _ in 0..10 {
             if cork.poll_write_allowed(&Context::from_waker(&waker), 100, now).is_ready() {
-                let _ = cork.note(Poll::<()>::Pending, now);
+                let _ = cork.record_write(Poll::<()>::Pending, now);
             }
         }
         assert_eq!(woken.0.load(Ordering::Relaxed), 1, "after that it is the socket's to wake it");

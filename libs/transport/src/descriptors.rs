@@ -17,11 +17,11 @@ pub fn descriptor_limit() -> u64 {
 /// `select`.
 pub fn raise_descriptor_limit() -> u64 {
     if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        let wanted = hard.min(DESCRIPTORS_MAX);
-        if wanted > soft
-            && let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, wanted, hard)
+        let new_limit = hard.min(DESCRIPTORS_MAX);
+        if new_limit > soft
+            && let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, new_limit, hard)
         {
-            tracing::warn!(%error, soft, wanted, "failed to raise the file descriptor limit");
+            tracing::warn!(%error, soft, wanted = new_limit, "failed to raise the file descriptor limit");
         }
     }
     descriptor_limit()

@@ -19,7 +19,7 @@ pub const WINDOW_BYTES: usize = 1 << 20;
 /// Maximum size of a message that carries such bytes or describes their purpose.
 pub const MESSAGE_BYTES_MAX: usize = 512 << 10;
 /// Maximum data bytes per message.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// Number of consumed bytes that triggers an acknowledgement.
 const ACK_THRESHOLD_BYTES: u64 = (WINDOW_BYTES / 4) as u64;
 /// How long to wait for more data after the source has finished, because another process may hold
@@ -40,74 +40,78 @@ impl FlowWindow {
     /// Records that the other end has acknowledged `bytes`.
     pub fn taken(&self, bytes: u64) {
         // Never release more than is in flight, whatever the other end claims.
-        let missing = WINDOW_BYTES.saturating_sub(self.0.available_permits());
-        self.0.add_permits(usize::try_from(bytes).unwrap_or(usize::MAX).min(missing));
+        let in_flight = WINDOW_BYTES.saturating_sub(self.0.available_permits());
+        self.0.add_permits(usize::try_from(bytes).unwrap_or(usize::MAX).min(in_flight));
     }
 
-    async fn take(&self, bytes: usize) {
+    async fn reserve(&self, bytes: usize) {
         // The semaphore is never closed, and a chunk is much smaller than the window.
-        if let Ok(room) = self.0.acquire_many(bytes as u32).await {
-            room.forget();
+        if let Ok(permits) = self.0.acquire_many(bytes as u32).await {
+            permits.forget();
         }
     }
 }
 
-/// Sends data from `source` until it ends or the channel closes. Once `over` completes, only drains
-/// the data that is still available.
+/// Sends data from `source` until it ends or the channel closes. Once `source_finished` completes,
+/// only drains the data that is still available.
 pub async fn send<T>(
     mut source: impl AsyncRead + Unpin,
     window: &FlowWindow,
-    to: &mpsc::Sender<T>,
-    message: impl Fn(Bytes) -> T,
-    over: impl Future<Output = ()>,
+    sender: &mpsc::Sender<T>,
+    data_message: impl Fn(Bytes) -> T,
+    source_finished: impl Future<Output = ()>,
 ) {
-    let mut buffer = vec![0; PIECE_BYTES];
-    let mut over = std::pin::pin!(over);
-    let mut is_over = false;
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let mut source_finished = std::pin::pin!(source_finished);
+    let mut is_draining = false;
+
     loop {
         let read = tokio::select! {
             // Available data takes priority. Cancel-safe: a dropped read has consumed nothing.
             biased;
             read = source.read(&mut buffer) => read,
-            () = &mut over, if !is_over => {
-                is_over = true;
+            () = &mut source_finished, if !is_draining => {
+                is_draining = true;
                 continue;
             }
-            () = tokio::time::sleep(DRAIN_TIMEOUT), if is_over => return,
+            () = tokio::time::sleep(DRAIN_TIMEOUT), if is_draining => return,
         };
+
         // Treat errors as end of file: reading a terminal whose other end is closed returns an
         // error.
         let Ok(read @ 1..) = read else { return };
-        window.take(read).await;
-        if to.send(message(Bytes::copy_from_slice(&buffer[..read]))).await.is_err() {
+        window.reserve(read).await;
+        if sender.send(data_message(Bytes::copy_from_slice(&buffer[..read]))).await.is_err() {
             return;
         }
     }
 }
 
-/// Copies `arrived` to `to` until end of file, and sends acknowledgements through `tell`.
+/// Copies `reader` to `writer` until end of file, and sends acknowledgements through `ack_sender`.
 ///
 /// # Errors
 /// Fails if the writer accepts no more data.
 pub async fn write<T>(
-    mut arrived: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-    tell: &mpsc::Sender<T>,
-    message: impl Fn(u64) -> T,
+    mut reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
+    ack_sender: &mpsc::Sender<T>,
+    ack_message: impl Fn(u64) -> T,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; PIECE_BYTES];
-    let mut untold = 0;
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let mut unacknowledged_bytes = 0;
     loop {
-        let read = arrived.read(&mut buffer).await?;
+        let read = reader.read(&mut buffer).await?;
         if read == 0 {
-            return to.shutdown().await;
+            return writer.shutdown().await;
         }
-        to.write_all(&buffer[..read]).await?;
-        to.flush().await?;
-        untold += read as u64;
-        if untold >= ACK_THRESHOLD_BYTES {
+
+        writer.write_all(&buffer[..read]).await?;
+        writer.flush().await?;
+
+        unacknowledged_bytes += read as u64;
+        if unacknowledged_bytes >= ACK_THRESHOLD_BYTES {
             // If the acknowledgement cannot be sent, no more data will arrive anyway.
-            let _ = tell.send(message(std::mem::take(&mut untold))).await;
+            let _ = ack_sender.send(ack_message(std::mem::take(&mut unacknowledged_bytes))).await;
         }
     }
 }

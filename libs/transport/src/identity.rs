@@ -97,6 +97,7 @@ impl AgentKey {
             write_secret(path, &pem::encode("PRIVATE KEY", key.0.serialized_der()))?;
             return Ok(key);
         }
+
         let damaged = |source| IdentityError::Damaged { path: path.display().to_string(), source };
         let key = pem::private_key(&read_secret(path)?).map_err(damaged)?;
         key_pair(&key).map(Self)
@@ -183,21 +184,26 @@ impl AgentIdentity {
     pub fn node(&self) -> &NodeName {
         &self.node
     }
+
     /// Returns the CAs trusted for coordinator certificates. There are two during CA rotation.
     pub fn authorities(&self) -> &[CertificateDer<'static>] {
         &self.authorities
     }
+
     /// Returns the pins of the trusted CAs.
     pub fn pins(&self) -> Vec<CaPin> {
         self.authorities.iter().filter_map(|authority| CaPin::of(authority).ok()).collect()
     }
+
     /// Returns the agent's certificate.
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
+
     pub(crate) fn chain(&self) -> Vec<CertificateDer<'static>> {
         vec![self.certificate.clone()]
     }
+
     pub(crate) fn key(&self) -> PrivateKeyDer<'static> {
         self.key.clone_key()
     }
@@ -246,10 +252,7 @@ impl AgentIdentity {
         authorities: Vec<CertificateDer<'static>>,
     ) -> Result<Self, IdentityError> {
         authorities.iter().try_for_each(|authority| CaPin::of(authority).map(drop))?;
-        match authorities.is_empty() {
-            true => Ok(self),
-            false => Ok(Self { authorities, ..self }),
-        }
+        if authorities.is_empty() { Ok(self) } else { Ok(Self { authorities, ..self }) }
     }
 
     /// Reads the identity that [`save`](Self::save) wrote.
@@ -257,10 +260,13 @@ impl AgentIdentity {
         let text = read_secret(path)?;
         let damaged = |source| IdentityError::Damaged { path: path.display().to_string(), source };
         let key = pem::private_key(&text).map_err(damaged)?;
+
         let mut certificates = pem::certificates(&text).map_err(damaged)?.into_iter();
-        let own = certificates.next();
-        match (own, certificates.collect::<Vec<_>>()) {
-            (Some(own), authorities) if !authorities.is_empty() => Self::new(key, own, authorities),
+        let leaf = certificates.next();
+        match (leaf, certificates.collect::<Vec<_>>()) {
+            (Some(leaf), authorities) if !authorities.is_empty() => {
+                Self::new(key, leaf, authorities)
+            }
             _ => Err(damaged(PemError::Missing("CERTIFICATE"))),
         }
     }

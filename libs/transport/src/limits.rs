@@ -99,10 +99,12 @@ pub struct ListenerLimits {
 impl ListenerLimits {
     /// Returns the limits for a process that may open `descriptors` file descriptors.
     pub fn of(descriptors: u64) -> Self {
-        let share = |part: u64, max: usize| {
-            usize::try_from(descriptors / part).unwrap_or(usize::MAX).clamp(8, max)
+        let share = |divisor: u64, max: usize| {
+            usize::try_from(descriptors / divisor).unwrap_or(usize::MAX).clamp(8, max)
         };
-        let (half_open, anonymous) = (share(8, HALF_OPEN_MAX), share(4, ANONYMOUS_MAX));
+        let half_open = share(8, HALF_OPEN_MAX);
+        let anonymous = share(4, ANONYMOUS_MAX);
+
         Self {
             half_open_per_ip: HALF_OPEN_PER_IP_MAX.min(half_open),
             half_open,
@@ -112,12 +114,15 @@ impl ListenerLimits {
         }
     }
 
-    /// Lowers the limits for a process with `memory` bytes. Anonymous connections may use an eighth
-    /// of it.
+    /// Lowers the limits for a process with `memory_bytes` of memory. Anonymous connections may use
+    /// an eighth of it.
     #[must_use]
-    pub fn within(self, memory: u64) -> Self {
-        let fit = usize::try_from(memory / 8 / CONNECTION_BYTES).unwrap_or(usize::MAX).max(16);
-        let (half_open, anonymous) = (self.half_open.min(fit / 2), self.anonymous.min(fit));
+    pub fn within(self, memory_bytes: u64) -> Self {
+        let connections_max =
+            usize::try_from(memory_bytes / 8 / CONNECTION_BYTES).unwrap_or(usize::MAX).max(16);
+        let half_open = self.half_open.min(connections_max / 2);
+        let anonymous = self.anonymous.min(connections_max);
+
         Self {
             half_open_per_ip: self.half_open_per_ip.min(half_open),
             half_open,

@@ -8,32 +8,35 @@ use std::path::Path;
 /// this process's UID and a remedy. Also explains read-only file systems. Other errors are returned
 /// unchanged.
 pub fn explain_denied(path: &Path, error: io::Error) -> io::Error {
-    let place = path
+    let ancestor = path
         .ancestors()
-        .map(|place| if place.as_os_str().is_empty() { Path::new(".") } else { place })
-        .find_map(|place| Some((place, fs_err::metadata(place).ok()?)));
-    let Some((place, metadata)) = place else { return error };
-    let shown = place.display();
-    let why = match error.kind() {
+        .map(|ancestor| if ancestor.as_os_str().is_empty() { Path::new(".") } else { ancestor })
+        .find_map(|ancestor| Some((ancestor, fs_err::metadata(ancestor).ok()?)));
+    let Some((ancestor, metadata)) = ancestor else { return error };
+
+    let display_path = ancestor.display();
+    let explanation = match error.kind() {
         ErrorKind::PermissionDenied => {
-            let (owner, me) = (metadata.uid(), nix::unistd::geteuid().as_raw());
+            let owner = metadata.uid();
+            let uid = nix::unistd::geteuid().as_raw();
             let mode = metadata.mode() & 0o7777;
-            let remedy = if owner == me {
-                format!("run `chmod -R u+rwX {shown}`")
+            let remedy = if owner == uid {
+                format!("run `chmod -R u+rwX {display_path}`")
             } else {
-                format!("run it as uid {owner}, or `chown -R {me} {shown}`")
+                format!("run it as uid {owner}, or `chown -R {uid} {display_path}`")
             };
             format!(
-                "`{shown}` is owned by uid {owner} with mode {mode:04o}, but this process runs as uid {me}: \
+                "`{display_path}` is owned by uid {owner} with mode {mode:04o}, but this process runs as uid {uid}: \
                  {remedy}"
             )
         }
         ErrorKind::ReadOnlyFilesystem => {
-            format!("`{shown}` is on a read-only file system; choose another directory")
+            format!("`{display_path}` is on a read-only file system; choose another directory")
         }
         _ => return error,
     };
-    io::Error::new(error.kind(), format!("{error}; {why}"))
+
+    io::Error::new(error.kind(), format!("{error}; {explanation}"))
 }
 
 #[cfg(test)]

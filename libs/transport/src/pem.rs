@@ -1,5 +1,6 @@
 //! PEM encoding (RFC 7468) of certificates and keys.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -23,16 +24,22 @@ pub fn certificate_from_pem(text: &str) -> Result<CertificateDer<'static>, PemEr
 /// Reads the CA certificates to trust from PEM text: one, or two during CA rotation. Their issuers
 /// are omitted, because other certificates that those sign must not be trusted here.
 pub fn trusted_cas_from_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
-    let all = certificates(text)?;
-    let first = all.first().ok_or(PemError::Missing("CERTIFICATE"))?;
-    let others = all.iter().zip(&all[1..]).filter(|(before, one)| !has_signed(one, before));
-    Ok(std::iter::once(first).chain(others.map(|(_, one)| one)).cloned().collect())
+    let chain = certificates(text)?;
+    let first = chain.first().ok_or(PemError::Missing("CERTIFICATE"))?;
+    let non_issuers = chain
+        .iter()
+        .zip(&chain[1..])
+        .filter(|(previous, certificate)| !has_signed(certificate, previous));
+    Ok(std::iter::once(first)
+        .chain(non_issuers.map(|(_, certificate)| certificate))
+        .cloned()
+        .collect())
 }
 
-fn has_signed(above: &CertificateDer<'_>, below: &CertificateDer<'_>) -> bool {
-    match (X509Certificate::from_der(above), X509Certificate::from_der(below)) {
-        (Ok((_, above)), Ok((_, below))) => {
-            below.verify_signature(Some(above.public_key())).is_ok()
+fn has_signed(issuer: &CertificateDer<'_>, subject: &CertificateDer<'_>) -> bool {
+    match (X509Certificate::from_der(issuer), X509Certificate::from_der(subject)) {
+        (Ok((_, issuer)), Ok((_, subject))) => {
+            subject.verify_signature(Some(issuer.public_key())).is_ok()
         }
         _ => false,
     }
@@ -59,32 +66,16 @@ pub(crate) fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError
 
 /// Encodes `der` as a PEM section with 64-character lines.
 pub(crate) fn encode(label: &str, der: &[u8]) -> String {
-    let body = base64(der);
+    let body = BASE64_STANDARD.encode(der);
     let mut text = format!("-----BEGIN {label}-----\n");
     let mut rest = body.as_str();
     while !rest.is_empty() {
-        let (line, more) = rest.split_at(rest.len().min(64));
+        let (line, tail) = rest.split_at(rest.len().min(64));
         text.push_str(line);
         text.push('\n');
-        rest = more;
+        rest = tail;
     }
     text.push_str(&format!("-----END {label}-----\n"));
-    text
-}
-
-/// Encodes `bytes` as Base64 with padding (RFC 4648 §4).
-fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let group = chunk.iter().fold(0_u32, |group, byte| group << 8 | u32::from(*byte))
-            << (8 * (3 - chunk.len()));
-        for position in 0..4 {
-            let index = (group >> (18 - 6 * position)) & 63;
-            let used = position <= chunk.len();
-            text.push(if used { ALPHABET[index as usize] as char } else { '=' });
-        }
-    }
     text
 }
 
@@ -118,7 +109,9 @@ mod tests {
             ("fooba", "Zm9vYmE="),
             ("foobar", "Zm9vYmFy"),
         ] {
-            assert_eq!(base64(plain.as_bytes()), coded);
+            let text = encode("TEST", plain.as_bytes());
+            let body: String = text.lines().filter(|line| !line.starts_with("-----")).collect();
+            assert_eq!(body, coded);
         }
     }
 

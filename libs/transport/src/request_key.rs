@@ -41,6 +41,7 @@ impl RequestKey {
         {
             return Ok(key);
         }
+
         let key = Self::generate();
         write_secret(path, &hex::encode(key.0))?;
         Ok(key)
@@ -62,20 +63,21 @@ impl RequestKey {
     }
 
     /// Reads the key of an incoming request, if it has one. The key is scoped to the caller
-    /// identified by `whose`.
+    /// identified by `caller`.
     ///
     /// # Errors
     /// Returns `InvalidArgument` if the header is malformed.
-    pub fn of(metadata: &MetadataMap, whose: &str) -> Result<Option<Self>, Status> {
+    pub fn of(metadata: &MetadataMap, caller: &str) -> Result<Option<Self>, Status> {
         let Some(value) = metadata.get(HEADER) else { return Ok(None) };
-        let given = value.to_str().ok().and_then(Self::parse).ok_or_else(|| {
+        let client_key = value.to_str().ok().and_then(Self::parse).ok_or_else(|| {
             Status::invalid_argument(format!(
                 "{HEADER} must be 64 hexadecimal digits; generate 32 new random bytes for each request"
             ))
         })?;
-        let mut own = blake3::Hasher::new_derive_key("runyard v1 key of a call");
-        own.update(&given.0).update(whose.as_bytes());
-        Ok(Some(Self(*own.finalize().as_bytes())))
+
+        let mut hasher = blake3::Hasher::new_derive_key("runyard v1 key of a call");
+        hasher.update(&client_key.0).update(caller.as_bytes());
+        Ok(Some(Self(*hasher.finalize().as_bytes())))
     }
 
     /// Returns the digest under which the cluster records the request. It does not reveal the key.
@@ -85,10 +87,10 @@ impl RequestKey {
 
     /// Derives the random parts of a response from the key, so that they are the same on every
     /// retry.
-    pub(crate) fn draw<const N: usize>(&self) -> [u8; N] {
+    pub(crate) fn derive_bytes<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
-        let mut drawn = blake3::Hasher::new_derive_key("runyard v1 answer to a call");
-        drawn.update(&self.0).finalize_xof().fill(&mut bytes);
+        let mut hasher = blake3::Hasher::new_derive_key("runyard v1 answer to a call");
+        hasher.update(&self.0).finalize_xof().fill(&mut bytes);
         bytes
     }
 }

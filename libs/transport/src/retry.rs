@@ -16,10 +16,10 @@ pub const RETRY_AFTER_MS: &str = "retry-after-ms";
 /// The retry delay that an overloaded server asks for.
 const BUSY_RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Builds the status for an overloaded server (backpressure). `what` is the message for users, and
+/// Builds the status for an overloaded server (backpressure). `message` is for users, and
 /// clients retry later.
-pub fn busy(what: impl Into<String>) -> Status {
-    let mut status = Status::resource_exhausted(what);
+pub fn busy(message: impl Into<String>) -> Status {
+    let mut status = Status::resource_exhausted(message);
     status.metadata_mut().insert(RETRY_AFTER_MS, (BUSY_RETRY_AFTER.as_millis() as u64).into());
     status
 }
@@ -28,8 +28,8 @@ pub fn busy(what: impl Into<String>) -> Status {
 const NOT_EXECUTED_KEY: &str = "runyard-undone";
 
 /// Builds an `Unavailable` status that guarantees that the request had no effect.
-pub fn not_executed(why: impl Into<String>) -> Status {
-    let mut status = Status::unavailable(why);
+pub fn not_executed(reason: impl Into<String>) -> Status {
+    let mut status = Status::unavailable(reason);
     status
         .metadata_mut()
         .insert(NOT_EXECUTED_KEY, tonic::metadata::MetadataValue::from_static("1"));
@@ -77,19 +77,21 @@ impl Backoff {
         self.base.saturating_mul(2_u32.saturating_pow(attempt)).min(self.max)
     }
 
-    /// Returns the delay after attempt number `attempt`, counted from 0. `unit` is uniform in
+    /// Returns the delay after attempt number `attempt`, counted from 0. `jitter` is uniform in
     /// `[0, 1)`.
-    pub fn delay(&self, attempt: u32, unit: f64) -> Duration {
-        self.ceiling(attempt).mul_f64(0.5 + 0.5 * unit.clamp(0.0, 1.0))
+    pub fn delay(&self, attempt: u32, jitter: f64) -> Duration {
+        self.ceiling(attempt).mul_f64(0.5 + 0.5 * jitter.clamp(0.0, 1.0))
     }
 
-    /// Returns a random delay after attempt number `attempt`, counted from 0. If the server `asked`
-    /// for a delay, the result is at least that plus up to 50% jitter, because all rejected clients
-    /// were given the same value.
-    pub fn draw(&self, attempt: u32, asked: Option<Duration>) -> Duration {
-        let unit = rand::random::<f64>();
-        let own = self.delay(attempt, unit);
-        asked.map_or(own, |asked| own.max(asked.mul_f64(1.0 + 0.5 * unit)))
+    /// Returns a random delay after attempt number `attempt`, counted from 0. If the server sent a
+    /// `retry_after`, the result is at least that plus up to 50% jitter, because all rejected
+    /// clients were given the same value.
+    pub fn draw(&self, attempt: u32, retry_after: Option<Duration>) -> Duration {
+        let jitter = rand::random::<f64>();
+        let backoff_delay = self.delay(attempt, jitter);
+        retry_after.map_or(backoff_delay, |retry_after| {
+            backoff_delay.max(retry_after.mul_f64(1.0 + 0.5 * jitter))
+        })
     }
 }
 
@@ -112,6 +114,7 @@ pub fn classify(status: &Status) -> RetryDecision {
         .and_then(|value| value.to_str().ok()?.parse().ok())
         // Cap at one day: a longer wait is pointless and could overflow the clock.
         .map(|ms: u64| Duration::from_millis(ms.min(86_400_000)));
+
     match status.code() {
         Code::Unavailable => RetryDecision::Retry { after },
         // Without a retry delay, the limit is permanent, such as a message that is too large.
@@ -128,14 +131,15 @@ pub fn classify(status: &Status) -> RetryDecision {
 /// Returns whether the failure came from the connection rather than from the server or the caller's
 /// own deadline, which tonic also reports as a transport error.
 pub fn is_transport_failure(status: &Status) -> bool {
-    let broken = |error: &(dyn std::error::Error + 'static)| {
+    let is_connection_error = |error: &(dyn std::error::Error + 'static)| {
         // A stream that breaks midway yields a hyper error, because h2 hides the cause from the
         // error chain.
         error.is::<std::io::Error>()
             || error.is::<tonic::transport::Error>()
             || error.is::<hyper::Error>()
     };
-    causes(status).any(broken) && !causes(status).any(|error| error.is::<tonic::TimeoutExpired>())
+    causes(status).any(is_connection_error)
+        && !causes(status).any(|error| error.is::<tonic::TimeoutExpired>())
 }
 
 /// Returns whether the request failed because no connection could be established, as opposed to a
@@ -169,46 +173,48 @@ where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T, Status>>,
 {
-    let started = Instant::now();
+    let started_at = Instant::now();
     let mut attempt = 0;
     loop {
         let status = match call().await {
             Ok(value) => return Ok(value),
             Err(status) => status,
         };
+
         let RetryDecision::Retry { after } = classify(&status) else {
             return Err(status);
         };
         let delay = backoff.draw(attempt, after);
-        if started.elapsed() + delay > backoff.budget {
+        if started_at.elapsed() + delay > backoff.budget {
             return Err(status);
         }
+
         tracing::debug!(attempt, code = ?status.code(), ?delay, "request failed; retrying");
         tokio::time::sleep(delay).await;
         attempt += 1;
     }
 }
 
-/// Builds a request with a timeout of `limit`, which the client enforces and the server may. For a
+/// Builds a request with a `timeout`, which the client enforces and the server may. For a
 /// stream, the timeout covers only its start.
-pub fn request<T>(message: T, limit: Duration) -> Request<T> {
+pub fn request<T>(message: T, timeout: Duration) -> Request<T> {
     let mut request = Request::new(message);
-    request.set_timeout(limit);
+    request.set_timeout(timeout);
     request
 }
 
-/// Runs `work` with a timeout of `limit`. On expiry, returns `DeadlineExceeded` with `what` in the
+/// Runs `work` with a `timeout`. On expiry, returns `DeadlineExceeded` with `operation` in the
 /// message.
 pub async fn deadline<T>(
-    what: &str,
-    limit: Duration,
+    operation: &str,
+    timeout: Duration,
     work: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    match tokio::time::timeout(limit, work).await {
+    match tokio::time::timeout(timeout, work).await {
         Ok(result) => result,
         Err(_) => Err(Status::deadline_exceeded(format!(
-            "{what} timed out after {} s",
-            limit.as_secs_f64()
+            "{operation} timed out after {} s",
+            timeout.as_secs_f64()
         ))),
     }
 }

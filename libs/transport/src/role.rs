@@ -53,6 +53,7 @@ impl CertRole {
                 _ => None,
             })
             .collect();
+
         match uris.as_slice() {
             [uri] => Self::parse(uri),
             _ => Err(CertRoleError::Count(uris.len())),

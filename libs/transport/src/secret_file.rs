@@ -41,10 +41,12 @@ pub fn read_secret(path: &Path) -> Result<String, SecretFileError> {
     if !metadata.is_file() || metadata.len() > SECRET_BYTES_MAX {
         return Err(not_text());
     }
+
     let mode = metadata.mode() & 0o7777;
     if mode & 0o077 != 0 {
         return Err(SecretFileError::TooOpen { path: path.into(), mode });
     }
+
     let mut bytes = Vec::new();
     file.take(SECRET_BYTES_MAX).read_to_end(&mut bytes)?;
     String::from_utf8(bytes).map_err(|_| not_text())
@@ -59,22 +61,25 @@ pub fn write_secret(path: &Path, text: &str) -> Result<(), SecretFileError> {
         _ => Path::new("."),
     };
     make_private_folder(folder)?;
+
     let name = path.file_name().ok_or_else(|| SecretFileError::NotText { path: path.into() })?;
-    let aside =
+    let temp_path =
         folder.join(format!(".{}.{:016x}.new", name.to_string_lossy(), rand::random::<u64>()));
-    let written = write_temp_secret_file(&aside, text).and_then(|()| fs_err::rename(&aside, path));
-    if let Err(error) = written {
+    let result =
+        write_temp_secret_file(&temp_path, text).and_then(|()| fs_err::rename(&temp_path, path));
+    if let Err(error) = result {
         // Best-effort cleanup. The original error is the one to report.
-        let _ = fs_err::remove_file(&aside);
+        let _ = fs_err::remove_file(&temp_path);
         return Err(explain_denied(folder, error).into());
     }
+
     fs_err::File::open(folder)?.sync_all()?;
     Ok(())
 }
 
-fn write_temp_secret_file(aside: &Path, text: &str) -> io::Result<()> {
+fn write_temp_secret_file(temp_path: &Path, text: &str) -> io::Result<()> {
     let mut file =
-        fs_err::OpenOptions::new().write(true).create_new(true).mode(0o600).open(aside)?;
+        fs_err::OpenOptions::new().write(true).create_new(true).mode(0o600).open(temp_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
 }

@@ -16,38 +16,39 @@ pub use self::blocking::{BlockingError, BlockingTask, blocking};
 /// Exit status of a process whose essential task has failed (`EX_SOFTWARE` in `sysexits.h`).
 pub const EXIT_TASK_FAILED: i32 = 70;
 
-/// Spawns `f` on the current runtime, in a span `task{name}`.
+/// Spawns `future` on the current runtime, in a span `task{name}`.
 ///
 /// A panic is logged with the task's name and then propagated to the handle, so it is not lost if
 /// the handle is never awaited. Dropping the handle detaches the task.
 #[expect(clippy::disallowed_methods, reason = "the one helper through which all tasks are spawned")]
-pub fn spawn<F>(name: &'static str, f: F) -> JoinHandle<F::Output>
+pub fn spawn<F>(name: &'static str, future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
     let span = tracing::info_span!("task", name);
-    // Avoid an async block, which would store `f` twice. That matters with one task for each of
-    // many agents.
-    let ended = AssertUnwindSafe(f).catch_unwind().map(move |ended| {
-        ended.unwrap_or_else(|panic| {
+    // Avoid an async block, which would store `future` twice. That matters with one task for each
+    // of many agents.
+    let task = AssertUnwindSafe(future).catch_unwind().map(move |result| {
+        result.unwrap_or_else(|panic| {
             tracing::error!(task = name, panic = panic_text(&*panic), "task panicked");
             resume_unwind(panic)
         })
     });
+
     // Boxed, so that tokio's task code is compiled once for each output type and not for each call site.
-    tokio::spawn(ended.boxed().instrument(span))
+    tokio::spawn(task.boxed().instrument(span))
 }
 
 /// Spawns a task that is essential to the process. If it fails or panics, logs the cause and exits
 /// with [`EXIT_TASK_FAILED`]. Returning `Ok` ends the task normally.
-pub fn spawn_or_exit<F, E>(name: &'static str, f: F) -> JoinHandle<()>
+pub fn spawn_or_exit<F, E>(name: &'static str, future: F) -> JoinHandle<()>
 where
     F: Future<Output = Result<(), E>> + Send + 'static,
     E: Display + Send + 'static,
 {
-    let ended = AssertUnwindSafe(f).catch_unwind().map(move |ended| {
-        match ended {
+    let task = AssertUnwindSafe(future).catch_unwind().map(move |result| {
+        match result {
             Ok(Ok(())) => return,
             Ok(Err(error)) => {
                 tracing::error!(task = name, %error, "essential task failed; exiting")
@@ -62,7 +63,8 @@ where
         }
         std::process::exit(EXIT_TASK_FAILED)
     });
-    spawn(name, ended)
+
+    spawn(name, task)
 }
 
 /// Returns the message of a panic payload.

@@ -35,6 +35,7 @@ impl TokenId {
     pub fn parse(text: &str) -> Option<Self> {
         is_hex(text, ID_BYTES).then(|| Self(text.into()))
     }
+
     /// Returns the ID's hexadecimal digits.
     pub fn as_str(&self) -> &str {
         &self.0
@@ -68,6 +69,7 @@ impl TokenSecret {
     pub fn parse(text: &str) -> Option<Self> {
         is_hex(text, SECRET_BYTES).then(|| Self(text.into()))
     }
+
     /// Returns the secret. Send it only over TLS.
     pub fn expose(&self) -> &str {
         &self.0
@@ -87,16 +89,16 @@ pub enum TokenPurpose {
 /// Returns the hash under which a token is stored: BLAKE3 over the ID and secret, keyed by a
 /// context per kind. The secret has 160 random bits, so a slow hash would add nothing.
 pub fn hash(kind: TokenPurpose, id: &TokenId, secret: &TokenSecret) -> Digest {
-    Digest::from_bytes(*hash_of(kind, id, secret).as_bytes())
+    Digest::from_bytes(*keyed_hash(kind, id, secret).as_bytes())
 }
 
 /// Checks in constant time whether the token matches the `stored` hash.
 pub fn verify(kind: TokenPurpose, id: &TokenId, secret: &TokenSecret, stored: &Digest) -> bool {
     // `blake3::Hash` compares in constant time.
-    hash_of(kind, id, secret) == blake3::Hash::from_bytes(*stored.as_bytes())
+    keyed_hash(kind, id, secret) == blake3::Hash::from_bytes(*stored.as_bytes())
 }
 
-fn hash_of(kind: TokenPurpose, id: &TokenId, secret: &TokenSecret) -> blake3::Hash {
+fn keyed_hash(kind: TokenPurpose, id: &TokenId, secret: &TokenSecret) -> blake3::Hash {
     let context = match kind {
         TokenPurpose::Join => "runyard v1 join token",
         TokenPurpose::User => "runyard v1 user token",
@@ -121,17 +123,20 @@ impl JoinToken {
     pub fn generate(pin: CaPin) -> Self {
         Self::of(&RequestKey::generate(), pin)
     }
+
     /// Derives a token from a request's idempotency key, so that every retry returns the same
     /// token.
-    pub fn of(call: &RequestKey, pin: CaPin) -> Self {
-        let (id, secret) = drawn(call);
+    pub fn of(request_key: &RequestKey, pin: CaPin) -> Self {
+        let (id, secret) = derive_id_and_secret(request_key);
         Self { pin, id, secret }
     }
+
     /// Returns the token's text for the new node. The type does not implement `Display`, because
     /// the text is secret.
     pub fn expose(&self) -> String {
         format!("ry1.{}.{}.{}", self.pin, self.id, self.secret.0)
     }
+
     /// Returns the hash under which the token is stored.
     pub fn hash(&self) -> Digest {
         hash(TokenPurpose::Join, &self.id, &self.secret)
@@ -165,21 +170,25 @@ impl UserToken {
     pub fn generate() -> Self {
         Self::of(&RequestKey::generate())
     }
+
     /// Derives a token from a request's idempotency key, so that every retry returns the same
     /// token.
-    pub fn of(call: &RequestKey) -> Self {
-        let (id, secret) = drawn(call);
+    pub fn of(request_key: &RequestKey) -> Self {
+        let (id, secret) = derive_id_and_secret(request_key);
         Self { id, secret }
     }
+
     /// Returns the token's text for the user. The type does not implement `Display`, because the
     /// text is secret.
     pub fn expose(&self) -> String {
         format!("runyard_{}_{}", self.id, self.secret.0)
     }
+
     /// Returns the hash under which the token is stored.
     pub fn hash(&self) -> Digest {
         hash(TokenPurpose::User, &self.id, &self.secret)
     }
+
     /// Parses the value of an `authorization` header. Returns `None` for another scheme or a
     /// malformed token.
     pub fn from_authorization(value: &str) -> Option<Self> {
@@ -200,8 +209,8 @@ impl FromStr for UserToken {
     }
 }
 
-fn drawn(call: &RequestKey) -> (TokenId, TokenSecret) {
-    let bytes: [u8; ID_BYTES + SECRET_BYTES] = call.draw();
+fn derive_id_and_secret(request_key: &RequestKey) -> (TokenId, TokenSecret) {
+    let bytes: [u8; ID_BYTES + SECRET_BYTES] = request_key.derive_bytes();
     let (id, secret) = bytes.split_at(ID_BYTES);
     (TokenId(hex::encode(id)), TokenSecret(hex::encode(secret)))
 }

@@ -19,10 +19,10 @@ impl CertValidity {
             .map_err(|_| CertRoleError::Unreadable)?;
         let validity = parsed.validity();
         // Clamp dates before 1970 to 0, which is equally in the past.
-        let ms = |at_s: i64| u64::try_from(at_s).unwrap_or(0).saturating_mul(1_000);
+        let to_ms = |seconds: i64| u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000);
         Ok(Self {
-            not_before_ms: ms(validity.not_before.timestamp()),
-            not_after_ms: ms(validity.not_after.timestamp()),
+            not_before_ms: to_ms(validity.not_before.timestamp()),
+            not_after_ms: to_ms(validity.not_after.timestamp()),
         })
     }
 

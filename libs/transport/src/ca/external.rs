@@ -17,16 +17,16 @@ use crate::{PinError, TlsIdentity, provider};
 /// Minimum remaining validity of an external CA.
 const REMAINING_VALIDITY_MIN: Duration = Duration::from_secs(90 * 86_400);
 /// Hint for converting any OpenSSL private key to the supported format.
-const CONVERT: &str = "convert it with `openssl pkcs8 -topk8 -nocrypt -in KEY -out NEW`";
+const CONVERT_HINT: &str = "convert it with `openssl pkcs8 -topk8 -nocrypt -in KEY -out NEW`";
 
 /// The reason that an external CA cannot be used as the cluster's CA. Each message suggests a fix.
 #[derive(Debug, thiserror::Error)]
 pub enum ExternalCaError {
     #[error("cannot parse the certificates")]
     Certificates(#[source] PemError),
-    #[error("cannot parse the private key, which must be PEM-encoded; {CONVERT}")]
+    #[error("cannot parse the private key, which must be PEM-encoded; {CONVERT_HINT}")]
     Key(#[source] PemError),
-    #[error("the private key is not in PKCS #8 format, or is password-protected; {CONVERT}")]
+    #[error("the private key is not in PKCS #8 format, or is password-protected; {CONVERT_HINT}")]
     KeyForm,
     #[error(
         "unsupported private key type; use ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits"
@@ -85,35 +85,40 @@ impl Ca {
     /// Fails if the CA is not usable for a cluster.
     pub fn given(certificates: &str, key: &str, now: SystemTime) -> Result<Self, ExternalCaError> {
         let key = read_key(key)?;
-        let mut others = pem::certificates(certificates).map_err(ExternalCaError::Certificates)?;
-        let mut own = None;
-        for (at, certificate) in others.iter().enumerate() {
+        let mut remaining =
+            pem::certificates(certificates).map_err(ExternalCaError::Certificates)?;
+
+        let mut ca_index = None;
+        for (index, certificate) in remaining.iter().enumerate() {
             if parse(certificate)?.public_key().subject_public_key.as_ref() == key.public_key_raw()
             {
-                own = Some(at);
+                ca_index = Some(index);
                 break;
             }
         }
-        let own = match own {
-            Some(at) => others.remove(at),
-            None if others.is_empty() => {
+        let ca_certificate = match ca_index {
+            Some(index) => remaining.remove(index),
+            None if remaining.is_empty() => {
                 return Err(ExternalCaError::Certificates(PemError::Missing("CERTIFICATE")));
             }
             None => return Err(ExternalCaError::OtherKey),
         };
-        let chain = order(own, others)?;
-        for (below, certificate) in (0..).zip(&chain) {
-            check(&parse(certificate)?, below, now)?;
+
+        let chain = order_chain(ca_certificate, remaining)?;
+        for (depth, certificate) in (0..).zip(&chain) {
+            check_ca_certificate(&parse(certificate)?, depth, now)?;
         }
-        let mut above = chain.into_iter();
-        let own = above.next().ok_or(ExternalCaError::OtherKey)?;
-        let name = subject(&own);
-        let mut ca = Self::assemble(own, key).map_err(|error| match error {
+
+        let mut issuers = chain.into_iter();
+        let ca_certificate = issuers.next().ok_or(ExternalCaError::OtherKey)?;
+        let name = subject(&ca_certificate);
+        let mut ca = Self::assemble(ca_certificate, key).map_err(|error| match error {
             CaError::Unusable(_) => ExternalCaError::Name { subject: name },
             error => error.into(),
         })?;
-        ca.above = above.collect();
-        ca.check_name()?;
+        ca.issuers = issuers.collect();
+
+        ca.check_issuer_name()?;
         verify_server_trusted(&ca, &ca.issue_server(&[], now)?, now).map_err(|source| {
             ExternalCaError::Untrusted {
                 subject: subject(&ca.certificate),
@@ -124,19 +129,21 @@ impl Ca {
     }
 
     /// Checks that the issuer name in issued certificates is byte for byte the CA's subject name.
-    fn check_name(&self) -> Result<(), ExternalCaError> {
+    fn check_issuer_name(&self) -> Result<(), ExternalCaError> {
         let leaf = self.issue_server(&[], SystemTime::now())?;
-        let (leaf, own) = (parse(&leaf.chain[0])?, parse(&self.certificate)?);
-        match leaf.issuer().as_raw() == own.subject().as_raw() {
-            true => Ok(()),
-            false => Err(ExternalCaError::Name { subject: own.subject().to_string() }),
+        let leaf = parse(&leaf.chain[0])?;
+        let ca = parse(&self.certificate)?;
+        if leaf.issuer().as_raw() == ca.subject().as_raw() {
+            Ok(())
+        } else {
+            Err(ExternalCaError::Name { subject: ca.subject().to_string() })
         }
     }
 }
 
 /// Returns whether a certificate has name constraints.
 pub(super) fn has_name_constraints(certificate: &CertificateDer<'_>) -> bool {
-    parse(certificate).is_ok_and(|one| !matches!(one.name_constraints(), Ok(None)))
+    parse(certificate).is_ok_and(|parsed| !matches!(parsed.name_constraints(), Ok(None)))
 }
 
 /// Checks that `server` is accepted both by clients that trust the CA and by clients that trust the
@@ -147,7 +154,7 @@ pub(super) fn verify_server_trusted(
     now: SystemTime,
 ) -> Result<(), rustls::Error> {
     verify_server_against_anchor(&ca.certificate, server, now)?;
-    ca.above.last().map_or(Ok(()), |top| verify_server_against_anchor(top, server, now))
+    ca.issuers.last().map_or(Ok(()), |top| verify_server_against_anchor(top, server, now))
 }
 
 fn verify_server_against_anchor(
@@ -160,11 +167,13 @@ fn verify_server_against_anchor(
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
         .build()
         .map_err(|error| rustls::Error::General(error.to_string()))?;
+
     let name = ServerName::try_from(runyard_proto::USER_SERVER_NAME)
         .map_err(|error| rustls::Error::General(error.to_string()))?;
     let now = UnixTime::since_unix_epoch(since_epoch(now));
-    let (leaf, rest) = server.chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-    verifier.verify_server_cert(leaf, rest, &name, &[], now).map(drop)
+    let (leaf, intermediates) =
+        server.chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+    verifier.verify_server_cert(leaf, intermediates, &name, &[], now).map(drop)
 }
 
 fn read_key(text: &str) -> Result<KeyPair, ExternalCaError> {
@@ -187,68 +196,72 @@ fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>,
 }
 
 pub(super) fn subject(certificate: &CertificateDer<'_>) -> String {
-    parse(certificate).map(|one| one.subject().to_string()).unwrap_or_default()
+    parse(certificate).map(|parsed| parsed.subject().to_string()).unwrap_or_default()
 }
 
 /// Returns whether a certificate is self-issued.
 pub(super) fn is_root(certificate: &CertificateDer<'_>) -> bool {
-    parse(certificate).is_ok_and(|one| one.subject().as_raw() == one.issuer().as_raw())
+    parse(certificate).is_ok_and(|parsed| parsed.subject().as_raw() == parsed.issuer().as_raw())
 }
 
-/// Orders the chain: `own`, its issuer, that certificate's issuer and so on. Fails unless all of
-/// `others` are used.
-fn order(
-    own: CertificateDer<'static>,
-    mut others: Vec<CertificateDer<'static>>,
+/// Orders the chain: `ca_certificate`, its issuer, that certificate's issuer and so on. Fails
+/// unless all of `remaining` are used.
+fn order_chain(
+    ca_certificate: CertificateDer<'static>,
+    mut remaining: Vec<CertificateDer<'static>>,
 ) -> Result<Vec<CertificateDer<'static>>, ExternalCaError> {
-    let mut chain = vec![own];
-    while !others.is_empty() {
+    let mut chain = vec![ca_certificate];
+    while !remaining.is_empty() {
         let last = parse(&chain[chain.len() - 1])?;
-        let signed = |other: &CertificateDer<'static>| {
-            parse(other).is_ok_and(|other| {
-                other.subject().as_raw() == last.issuer().as_raw()
-                    && last.verify_signature(Some(other.public_key())).is_ok()
+        let is_issuer = |candidate: &CertificateDer<'static>| {
+            parse(candidate).is_ok_and(|candidate| {
+                candidate.subject().as_raw() == last.issuer().as_raw()
+                    && last.verify_signature(Some(candidate.public_key())).is_ok()
             })
         };
-        let Some(at) = others.iter().position(signed) else {
+        let Some(index) = remaining.iter().position(is_issuer) else {
             return Err(ExternalCaError::Chain {
                 subject: last.subject().to_string(),
                 issuer: last.issuer().to_string(),
             });
         };
-        let next = others.remove(at);
+
+        let next = remaining.remove(index);
         chain.push(next);
     }
     Ok(chain)
 }
 
-/// Checks that `certificate` is a valid CA at `now` and allows `below` intermediate CAs beneath it.
-fn check(
+/// Checks that `certificate` is a valid CA at `now` and allows `depth` intermediate CAs beneath it.
+fn check_ca_certificate(
     certificate: &X509Certificate<'_>,
-    below: u32,
+    depth: u32,
     now: SystemTime,
 ) -> Result<(), ExternalCaError> {
     let subject = certificate.subject().to_string();
-    let constraints = certificate.basic_constraints().ok().flatten().map(|found| found.value);
-    let Some(constraints) = constraints.filter(|found| found.ca) else {
-        let lacks = "its basic constraints do not include `CA:TRUE`";
-        return Err(ExternalCaError::NoAuthority { subject, lacks });
+    let constraints =
+        certificate.basic_constraints().ok().flatten().map(|extension| extension.value);
+    let Some(constraints) = constraints.filter(|extension| extension.ca) else {
+        let reason = "its basic constraints do not include `CA:TRUE`";
+        return Err(ExternalCaError::NoAuthority { subject, lacks: reason });
     };
     if let Ok(Some(usage)) = certificate.key_usage()
         && !usage.value.key_cert_sign()
     {
-        let lacks = "its key usage does not include `keyCertSign`";
-        return Err(ExternalCaError::NoAuthority { subject, lacks });
+        let reason = "its key usage does not include `keyCertSign`";
+        return Err(ExternalCaError::NoAuthority { subject, lacks: reason });
     }
-    if let Some(allowed) = constraints.path_len_constraint.filter(|allowed| *allowed < below) {
-        return Err(ExternalCaError::PathLength { subject, allowed, below });
+    if let Some(allowed) = constraints.path_len_constraint.filter(|allowed| *allowed < depth) {
+        return Err(ExternalCaError::PathLength { subject, allowed, below: depth });
     }
+
     let validity = certificate.validity();
-    let at = |time: SystemTime| i64::try_from(since_epoch(time).as_secs()).unwrap_or(i64::MAX);
-    if validity.not_before.timestamp() > at(now) {
+    let unix_seconds =
+        |time: SystemTime| i64::try_from(since_epoch(time).as_secs()).unwrap_or(i64::MAX);
+    if validity.not_before.timestamp() > unix_seconds(now) {
         return Err(ExternalCaError::Begins { subject, from: validity.not_before.to_string() });
     }
-    if validity.not_after.timestamp() < at(now + REMAINING_VALIDITY_MIN) {
+    if validity.not_after.timestamp() < unix_seconds(now + REMAINING_VALIDITY_MIN) {
         return Err(ExternalCaError::Ends { subject, until: validity.not_after.to_string() });
     }
     Ok(())
@@ -292,7 +305,7 @@ mod tests {
     fn unsuitable_external_ca_is_rejected_with_reason() {
         let (certificate, key) = root(|_| {});
         let ca = Ca::given(&certificate, &key, now()).expect("it will do");
-        assert!(ca.above.is_empty() && ca.permits("gpu.example", now()));
+        assert!(ca.issuers.is_empty() && ca.permits("gpu.example", now()));
         let no_ca = refused(root(|params| params.is_ca = IsCa::ExplicitNoCa));
         assert!(no_ca.contains("CN=root") && no_ca.contains("CA:TRUE"), "{no_ca}");
         let no_signer =
@@ -356,9 +369,9 @@ mod tests {
         let key = own_key.serialize_pem();
         let given = |chain: &str| Ca::given(chain, &key, now());
         let ca = given(&chain(1, &[1, 0])).expect("the topmost may be missing");
-        assert_eq!(ca.above.len(), 1);
+        assert_eq!(ca.issuers.len(), 1);
         let again = Ca::from_pem(&ca.to_pem(), ca.key_der()).expect("as it was stored");
-        assert_eq!((again.above.len(), again.pin()), (1, ca.pin()));
+        assert_eq!((again.issuers.len(), again.pin()), (1, ca.pin()));
         let short = given(&chain(0, &[0, 1])).expect_err("too short").to_string();
         assert!(short.contains("CN=middle") && short.contains("allows 0"), "{short}");
         // The root allows one intermediate CA, but there are two.

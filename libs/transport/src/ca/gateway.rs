@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use rcgen::ExtendedKeyUsagePurpose;
 use runyard_proto::USER_SERVER_NAME;
 
-use super::{AGENT_LIFETIME, Ca, CaError, host_name, params, requested_key};
+use super::{AGENT_LIFETIME, Ca, CaError, host_san, params, requested_key};
 use crate::pem;
 
 impl Ca {
@@ -29,9 +29,11 @@ impl Ca {
         if last_label.eq_ignore_ascii_case(USER_SERVER_NAME) {
             return Err(CaError::Reserved(host.into()));
         }
+
         let mut params = params("Runyard gateway", now, AGENT_LIFETIME);
-        params.subject_alt_names = vec![host_name(host)?];
+        params.subject_alt_names = vec![host_san(host)?];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+
         let leaf = params
             .signed_by(&requested_key(request)?, &self.issuer)
             .map_err(|source| CaError::Sign { subject: host.into(), source })?;

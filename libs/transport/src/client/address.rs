@@ -15,21 +15,24 @@ impl DialAddress {
     /// Parses an address. A leading `https://` and a trailing `/` are stripped, because users paste
     /// URLs from the browser.
     pub(super) fn parse(text: &str) -> Result<Self, DialError> {
-        let bad = |reason| DialError::Address {
+        let invalid = |reason| DialError::Address {
             address: text.chars().take(120).flat_map(char::escape_default).collect(),
             reason,
         };
-        let bare = text.trim();
-        let bare = bare.strip_prefix("https://").unwrap_or(bare);
-        let bare = bare.strip_suffix('/').unwrap_or(bare);
-        if bare.contains("://") {
-            return Err(bad("only https is supported"));
+
+        let trimmed = text.trim();
+        let trimmed = trimmed.strip_prefix("https://").unwrap_or(trimmed);
+        let trimmed = trimmed.strip_suffix('/').unwrap_or(trimmed);
+        if trimmed.contains("://") {
+            return Err(invalid("only https is supported"));
         }
+
         let authority: http::uri::Authority =
-            bare.parse().map_err(|_| bad("expected host or host:port"))?;
+            trimmed.parse().map_err(|_| invalid("expected host or host:port"))?;
         if authority.as_str().contains('@') {
-            return Err(bad("it must not contain a user name or token"));
+            return Err(invalid("it must not contain a user name or token"));
         }
+
         let host = authority.host();
         let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
         let port_text = authority.as_str().strip_prefix(authority.host()).unwrap_or_default();
@@ -39,21 +42,21 @@ impl DialAddress {
                 .parse()
                 .ok()
                 .filter(|port| *port > 0)
-                .ok_or_else(|| bad("the port must be a number from 1 to 65535"))?,
+                .ok_or_else(|| invalid("the port must be a number from 1 to 65535"))?,
         };
         if host.is_empty() {
-            return Err(bad("expected host or host:port"));
+            return Err(invalid("expected host or host:port"));
         }
         Ok(Self { host: host.into(), port })
     }
 
     /// Returns whether the host is a DNS name rather than an IP address.
-    pub(super) fn is_name(&self) -> bool {
+    pub(super) fn is_dns_name(&self) -> bool {
         self.host.parse::<std::net::IpAddr>().is_err()
     }
 
     /// Returns whether the host is `localhost` or a loopback address.
-    pub(super) fn is_this_host(&self) -> bool {
+    pub(super) fn is_loopback(&self) -> bool {
         let address = self.host.parse::<std::net::IpAddr>();
         address.map_or(self.host == "localhost", |address| address.is_loopback())
     }

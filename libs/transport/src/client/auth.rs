@@ -13,7 +13,7 @@ use crate::token::UserToken;
 #[derive(Clone)]
 pub struct AuthInterceptor {
     header: Option<MetadataValue<Ascii>>,
-    stale: bool,
+    allows_stale_reads: bool,
     key: Option<RequestKey>,
 }
 
@@ -37,13 +37,13 @@ impl AuthInterceptor {
     /// Creates an interceptor that sends no token, so that agents and unauthenticated users can use
     /// the same client type.
     pub fn none() -> Self {
-        Self { header: None, stale: false, key: None }
+        Self { header: None, allows_stale_reads: false, key: None }
     }
 
     /// Allows stale reads, so that requests are served even when there is no leader.
     #[must_use]
     pub fn stale(self) -> Self {
-        Self { stale: true, ..self }
+        Self { allows_stale_reads: true, ..self }
     }
 
     /// Adds an idempotency key, so that all requests count as retries of one operation that is
@@ -59,7 +59,7 @@ impl Interceptor for AuthInterceptor {
         if let Some(header) = &self.header {
             request.metadata_mut().insert("authorization", header.clone());
         }
-        if self.stale {
+        if self.allows_stale_reads {
             request.metadata_mut().insert("runyard-stale", MetadataValue::from_static("1"));
         }
         if let Some(key) = &self.key {

@@ -19,7 +19,7 @@ impl ClientCertResolver {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, Error> {
-        Ok(Self { key: RwLock::new(certified(chain, key)?) })
+        Ok(Self { key: RwLock::new(certified_key(chain, key)?) })
     }
 
     /// Replaces the certificate for all future handshakes.
@@ -28,14 +28,14 @@ impl ClientCertResolver {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<(), Error> {
-        let new = certified(chain, key)?;
-        *self.key.write().unwrap_or_else(PoisonError::into_inner) = new;
+        let replacement = certified_key(chain, key)?;
+        *self.key.write().unwrap_or_else(PoisonError::into_inner) = replacement;
         Ok(())
     }
 }
 
 /// Pairs a certificate chain with its key. Fails if the key does not match the first certificate.
-fn certified(
+fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<CertifiedKey>, Error> {
@@ -48,6 +48,7 @@ impl ResolvesClientCert for ClientCertResolver {
         key.key.choose_scheme(schemes)?;
         Some(key)
     }
+
     fn has_certs(&self) -> bool {
         true
     }

@@ -22,10 +22,10 @@ const DIAL_RESULT_TTL: Duration = Duration::from_millis(250);
 /// Holds the result of a dial until `DIAL_RESULT_TTL` expires.
 type DialResultSlot = Weak<Mutex<Option<Result<DialledConnection, DialError>>>>;
 
-/// Returns a connector that yields `first` once, if given, and dials after that.
+/// Returns a connector that yields `initial_connection` once, if given, and dials after that.
 pub(super) fn connector(
     dialer: Arc<Dialer>,
-    mut first: Option<DialledConnection>,
+    mut initial_connection: Option<DialledConnection>,
 ) -> impl tower::Service<
     http::Uri,
     Response = TokioIo<FailoverConnection>,
@@ -34,13 +34,14 @@ pub(super) fn connector(
 > + Send
 + 'static {
     tower::service_fn(move |_: http::Uri| {
-        let (dialer, ready) = (dialer.clone(), first.take());
+        let dialer = dialer.clone();
+        let existing = initial_connection.take();
         async move {
-            let dialled = match ready {
-                Some(dialled) => dialled,
+            let connection = match existing {
+                Some(connection) => connection,
                 None => dial(&dialer).await?,
             };
-            Ok(TokioIo::new(FailoverConnection::new(dialled, dialer)))
+            Ok(TokioIo::new(FailoverConnection::new(connection, dialer)))
         }
     })
 }
@@ -49,22 +50,22 @@ pub(super) fn connector(
 /// not polled.
 async fn dial(dialer: &Arc<Dialer>) -> Result<DialledConnection, DialError> {
     loop {
-        let (tell, told) = oneshot::channel();
-        task::spawn("dial", offer(dialer.clone(), tell));
-        let offer = told.await.map_err(|_| DialError::BrokenOff)?;
-        let taken = offer
+        let (sender, receiver) = oneshot::channel();
+        task::spawn("dial", dial_and_hold(dialer.clone(), sender));
+        let weak_slot = receiver.await.map_err(|_| DialError::BrokenOff)?;
+        let unexpired = weak_slot
             .upgrade()
-            .and_then(|kept| kept.lock().unwrap_or_else(PoisonError::into_inner).take());
-        if let Some(outcome) = taken {
+            .and_then(|slot| slot.lock().unwrap_or_else(PoisonError::into_inner).take());
+        if let Some(outcome) = unexpired {
             return outcome;
         }
     }
 }
 
-async fn offer(dialer: Arc<Dialer>, to: oneshot::Sender<DialResultSlot>) {
+async fn dial_and_hold(dialer: Arc<Dialer>, sender: oneshot::Sender<DialResultSlot>) {
     let outcome = dialer.dial().await;
-    let kept = Arc::new(Mutex::new(Some(outcome)));
-    if to.send(Arc::downgrade(&kept)).is_ok() {
+    let slot = Arc::new(Mutex::new(Some(outcome)));
+    if sender.send(Arc::downgrade(&slot)).is_ok() {
         tokio::time::sleep(DIAL_RESULT_TTL).await;
     }
 }

@@ -77,32 +77,32 @@ pub enum DialError {
     #[error("the connection attempt was aborted")]
     BrokenOff,
     /// All addresses failed.
-    #[error("cannot reach any coordinator: {}", list(errors))]
+    #[error("cannot reach any coordinator: {}", join_errors(errors))]
     All { errors: Vec<DialError> },
 }
 
-fn list(errors: &[DialError]) -> String {
-    let one = |error: &DialError| match std::error::Error::source(error) {
+fn join_errors(errors: &[DialError]) -> String {
+    let describe = |error: &DialError| match std::error::Error::source(error) {
         Some(cause) => format!("{error} ({cause})"),
         None => error.to_string(),
     };
-    errors.iter().map(one).collect::<Vec<_>>().join("; ")
+    errors.iter().map(describe).collect::<Vec<_>>().join("; ")
 }
 
 /// Limit on learned addresses: enough for any cluster, with several names per coordinator.
 const ADDRESSES_MAX: usize = 64;
 /// Delay before also dialing the next address (RFC 8305 recommends 100 ms to 2 s). Up to 50% jitter
 /// is added, so that clients that lost the same coordinator do not reconnect at once.
-const STAGGER: Duration = Duration::from_millis(150);
+const STAGGER_DELAY: Duration = Duration::from_millis(150);
 /// Delay before trying the next TLS server name, although an attempt with the previous one may
 /// still succeed. It is long because a distant, slow coordinator is better than a nearby one that
 /// is partitioned from the others.
-const NEXT_NAME: Duration = Duration::from_millis(1_500);
+const NEXT_NAME_DELAY: Duration = Duration::from_millis(1_500);
 /// Minimum extra time that the current coordinator gets to respond to a probe once another has
 /// responded.
-const GRACE: Duration = Duration::from_millis(100);
+const PROBE_GRACE_MIN: Duration = Duration::from_millis(100);
 /// The grace period is at least this multiple of the time that the other coordinator took.
-const GRACE_TIMES: u32 = 4;
+const PROBE_GRACE_FACTOR: u32 = 4;
 /// How long a spare connection stays usable. Coordinators close connections that send nothing for
 /// five seconds.
 const SPARE_CONNECTION_TTL: Duration = Duration::from_secs(2);
@@ -119,7 +119,7 @@ pub(super) struct Dialer {
     /// Whether to use HTTP proxies. Coordinators connect to each other directly.
     pub(super) uses_proxies: bool,
     /// Total connect timeout for one address.
-    pub(super) limit: Duration,
+    pub(super) connect_timeout: Duration,
     /// Index of the address that last responded, which is tried first.
     pub(super) preferred: AtomicUsize,
     /// The connection opened by a successful failover probe, kept for the next dial.
@@ -130,7 +130,7 @@ pub(super) struct Dialer {
 #[derive(Debug)]
 pub(super) struct DialledConnection {
     pub(super) stream: TlsStream<TcpStream>,
-    pub(super) at: usize,
+    pub(super) address_index: usize,
 }
 
 impl Dialer {
@@ -144,9 +144,9 @@ impl Dialer {
     }
 
     /// Adds the addresses that are not yet known.
-    pub(super) fn learn(&self, more: impl Iterator<Item = DialAddress>) {
+    pub(super) fn add_addresses(&self, discovered: impl Iterator<Item = DialAddress>) {
         let mut addresses = self.addresses.write().unwrap_or_else(PoisonError::into_inner);
-        for address in more {
+        for address in discovered {
             if addresses.len() < ADDRESSES_MAX && !addresses.contains(&address) {
                 addresses.push(address);
             }
@@ -156,31 +156,35 @@ impl Dialer {
     /// Connects to the address that last responded, or to another if that one fails or is slow.
     pub(super) async fn dial(&self) -> Result<DialledConnection, DialError> {
         let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some((_, spare)) = spare.filter(|(since, _)| since.elapsed() < SPARE_CONNECTION_TTL)
+        if let Some((_, spare)) =
+            spare.filter(|(opened_at, _)| opened_at.elapsed() < SPARE_CONNECTION_TTL)
         {
             return Ok(spare);
         }
+
         let preferred = self.preferred.load(Ordering::Relaxed);
-        let mut turns = vec![preferred];
-        turns.extend(self.others(preferred));
-        let won = self.race(&turns).await?;
-        self.preferred.store(won.at, Ordering::Relaxed);
-        Ok(won)
+        let mut order = vec![preferred];
+        order.extend(self.other_indexes(preferred));
+        let winner = self.race(&order).await?;
+        self.preferred.store(winner.address_index, Ordering::Relaxed);
+        Ok(winner)
     }
 
-    /// Returns all address indexes except `but`, shuffled so that clients spread out after losing a
-    /// coordinator.
-    fn others(&self, but: usize) -> Vec<usize> {
-        let mut others: Vec<usize> = (0..self.addresses().len()).filter(|at| *at != but).collect();
-        others.sort_by_cached_key(|_| rand::random::<u32>());
-        others
+    /// Returns all address indexes except `excluded`, shuffled so that clients spread out after
+    /// losing a coordinator.
+    fn other_indexes(&self, excluded: usize) -> Vec<usize> {
+        let mut other_indexes: Vec<usize> = (0..self.addresses().len())
+            .filter(|address_index| *address_index != excluded)
+            .collect();
+        other_indexes.sort_by_cached_key(|_| rand::random::<u32>());
+        other_indexes
     }
 
     /// Returns the TLS server names to try. A single DNS name counts as a choice of hosts, because
     /// it may resolve to several.
     fn names(&self) -> &[ServerName<'static>] {
         let has_choice =
-            self.has_multiple_addresses() || self.addresses().iter().any(DialAddress::is_name);
+            self.has_multiple_addresses() || self.addresses().iter().any(DialAddress::is_dns_name);
         if has_choice { &self.names } else { &self.names[self.names.len() - 1..] }
     }
 
@@ -188,39 +192,52 @@ impl Dialer {
     /// to succeed wins, and the other attempts are dropped.
     async fn race(&self, order: &[usize]) -> Result<DialledConnection, DialError> {
         let addresses = &self.addresses();
-        let turns = self.names().iter().flat_map(|name| order.iter().map(move |at| (name, at)));
-        let turns: Vec<_> = turns.collect();
-        let mut waiting = turns.iter().enumerate().peekable();
-        let mut racing = FuturesUnordered::new();
+        let attempts = self
+            .names()
+            .iter()
+            .flat_map(|name| order.iter().map(move |address_index| (name, address_index)));
+        let attempts: Vec<_> = attempts.collect();
+
+        let mut waiting = attempts.iter().enumerate().peekable();
+        let mut in_flight = FuturesUnordered::new();
         let mut errors = Vec::new();
-        let mut is_time = true;
+        let mut should_start_next = true;
         loop {
-            if is_time && let Some((turn, (name, at))) = waiting.next() {
-                racing
-                    .push(async move { (turn, **at, self.dial_one(&addresses[**at], name).await) });
+            if should_start_next
+                && let Some((attempt_index, (name, address_index))) = waiting.next()
+            {
+                in_flight.push(async move {
+                    (
+                        attempt_index,
+                        **address_index,
+                        self.dial_one(&addresses[**address_index], name).await,
+                    )
+                });
             }
+
             let has_next = waiting.len() > 0;
-            let is_next_name = waiting.peek().is_some_and(|(turn, _)| turn % order.len() == 0);
-            let pause = match is_next_name {
-                true => NEXT_NAME,
-                false => dial_stagger_delay(),
-            };
+            let is_next_name =
+                waiting.peek().is_some_and(|(attempt_index, _)| attempt_index % order.len() == 0);
+            let pause = if is_next_name { NEXT_NAME_DELAY } else { dial_stagger_delay() };
             tokio::select! {
                 // Cancel-safe: attempts stay in the set.
-                ended = racing.next() => match ended {
-                    Some((_, at, Ok(stream))) => return Ok(DialledConnection { stream, at }),
-                    Some((turn, _, Err(error))) => {
-                        errors.push((turn, error));
-                        is_time = !is_next_name || racing.is_empty();
+                finished = in_flight.next() => match finished {
+                    Some((_, address_index, Ok(stream))) => {
+                        return Ok(DialledConnection { stream, address_index });
+                    }
+                    Some((attempt_index, _, Err(error))) => {
+                        errors.push((attempt_index, error));
+                        should_start_next = !is_next_name || in_flight.is_empty();
                     }
                     None => break,
                 },
-                () = sleep(pause), if has_next => is_time = true,
+                () = sleep(pause), if has_next => should_start_next = true,
             }
         }
+
         // Keep only the last error of each address.
-        errors.retain(|(turn, _)| turn + order.len() >= turns.len());
-        errors.sort_by_key(|(turn, _)| *turn);
+        errors.retain(|(attempt_index, _)| attempt_index + order.len() >= attempts.len());
+        errors.sort_by_key(|(attempt_index, _)| *attempt_index);
         let mut errors: Vec<DialError> = errors.into_iter().map(|(_, error)| error).collect();
         match errors.pop() {
             None => Err(DialError::NoAddress),
@@ -232,44 +249,51 @@ impl Dialer {
         }
     }
 
-    /// Returns whether the coordinator at index `at` is unresponsive while another responds.
+    /// Returns whether the coordinator at `address_index` is unresponsive while another responds.
     ///
     /// Both are dialed at the same time, so that a slow local host or network is not mistaken for a
     /// coordinator failure. The connection to the other coordinator is kept for the next dial.
-    pub(super) async fn is_silent(&self, at: usize) -> bool {
-        let (addresses, others) = (self.addresses(), self.others(at));
-        let (Some(address), false) = (addresses.get(at), others.is_empty()) else { return false };
-        let begun = Instant::now();
-        let mut own = std::pin::pin!(self.dial_one(address, &self.names()[0]));
-        let mut other = std::pin::pin!(self.race(&others));
+    pub(super) async fn is_unresponsive(&self, address_index: usize) -> bool {
+        let addresses = self.addresses();
+        let other_indexes = self.other_indexes(address_index);
+        let Some(address) = addresses.get(address_index) else { return false };
+        if other_indexes.is_empty() {
+            return false;
+        }
+
+        let started_at = Instant::now();
+        let mut current_dial = std::pin::pin!(self.dial_one(address, &self.names()[0]));
+        let mut fallback_dial = std::pin::pin!(self.race(&other_indexes));
         let mut has_failed = false;
-        let won = loop {
+        let winner = loop {
             tokio::select! {
                 // Cancel-safe: both futures resume in the next iteration, until one has responded.
-                answer = &mut own, if !has_failed => match answer {
+                dial_result = &mut current_dial, if !has_failed => match dial_result {
                     // A busy coordinator may reject a new connection, which also shows that it is
                     // alive.
                     Err(DialError::Connect { .. } | DialError::Timeout { .. }) => has_failed = true,
                     Ok(_) | Err(_) => return false,
                 },
-                answer = &mut other => match answer {
-                    Ok(won) => break won,
+                dial_result = &mut fallback_dial => match dial_result {
+                    Ok(winner) => break winner,
                     Err(_) => return false,
                 },
             }
         };
+
         // The other coordinator's timeout for a silent connection starts now.
-        let made = Instant::now();
-        let grace = GRACE.max(begun.elapsed() * GRACE_TIMES);
-        if !has_failed && matches!(timeout(grace, own).await, Ok(Ok(_))) {
+        let connected_at = Instant::now();
+        let grace = PROBE_GRACE_MIN.max(started_at.elapsed() * PROBE_GRACE_FACTOR);
+        if !has_failed && matches!(timeout(grace, current_dial).await, Ok(Ok(_))) {
             return false;
         }
+
         // Read the addresses again, because the winner may have been discovered in the meantime.
-        let answers = self.addresses().get(won.at).map(ToString::to_string);
-        tracing::info!(silent = %address, answers, "failing over to another coordinator");
-        self.preferred.store(won.at, Ordering::Relaxed);
+        let fallback_address = self.addresses().get(winner.address_index).map(ToString::to_string);
+        tracing::info!(silent = %address, answers = fallback_address, "failing over to another coordinator");
+        self.preferred.store(winner.address_index, Ordering::Relaxed);
         let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
-        *spare = Some((made, won));
+        *spare = Some((connected_at, winner));
         true
     }
 
@@ -280,18 +304,25 @@ impl Dialer {
     ) -> Result<TlsStream<TcpStream>, DialError> {
         let attempt = async {
             // The proxy resolves the name, which may not be resolvable locally.
-            if let Some(proxy) = Proxy::to(address).filter(|_| self.uses_proxies) {
+            if let Some(proxy) = Proxy::for_address(address)
+                && self.uses_proxies
+            {
                 let tcp = proxy.connect().await;
                 let tcp = tcp.map_err(|source| connect_failed_error(address, source))?;
                 return self.perform_tls_handshake(address, tcp, name).await;
             }
+
             let hosts = lookup_host(address.host_and_port()).await;
             let hosts = hosts.map_err(|source| connect_failed_error(address, source))?;
             self.dial_first(address, hosts.collect(), name).await
         };
-        match timeout(self.limit, attempt).await {
+
+        match timeout(self.connect_timeout, attempt).await {
             Ok(result) => result,
-            Err(_) => Err(DialError::Timeout { address: address.to_string(), limit: self.limit }),
+            Err(_) => Err(DialError::Timeout {
+                address: address.to_string(),
+                limit: self.connect_timeout,
+            }),
         }
     }
 
@@ -304,20 +335,20 @@ impl Dialer {
         name: &ServerName<'static>,
     ) -> Result<TlsStream<TcpStream>, DialError> {
         let mut waiting = hosts.into_iter();
-        let mut racing = FuturesUnordered::new();
-        let mut failed = None;
+        let mut in_flight = FuturesUnordered::new();
+        let mut best_error = None;
         loop {
             if let Some(host) = waiting.next() {
-                racing.push(self.dial_host(address, host, name));
+                in_flight.push(self.dial_host(address, host, name));
             }
             tokio::select! {
                 // Cancel-safe: attempts stay in the set.
-                ended = racing.next() => match ended {
+                finished = in_flight.next() => match finished {
                     Some(Ok(stream)) => return Ok(stream),
                     // An error from a host that responded is more informative than a connection
                     // failure.
-                    Some(Err(error)) if failed.is_none() || !matches!(error, DialError::Connect { .. }) => {
-                        failed = Some(error);
+                    Some(Err(error)) if best_error.is_none() || !matches!(error, DialError::Connect { .. }) => {
+                        best_error = Some(error);
                     }
                     Some(Err(_)) => {}
                     None => break,
@@ -325,9 +356,10 @@ impl Dialer {
                 () = sleep(dial_stagger_delay()), if waiting.len() > 0 => {}
             }
         }
-        let nothing =
+
+        let no_addresses =
             || io::Error::new(io::ErrorKind::NotFound, "the host name resolved to no addresses");
-        Err(failed.unwrap_or_else(|| connect_failed_error(address, nothing())))
+        Err(best_error.unwrap_or_else(|| connect_failed_error(address, no_addresses())))
     }
 
     async fn dial_host(
@@ -353,13 +385,13 @@ impl Dialer {
     ) -> Result<TlsStream<TcpStream>, DialError> {
         crate::socket::prepare(&tcp).map_err(|source| connect_failed_error(address, source))?;
         let connected = TlsConnector::from(self.config.clone()).connect(name.clone(), tcp).await;
-        connected.map_err(|error| explain(address, error))
+        connected.map_err(|error| classify_handshake_error(address, error))
     }
 }
 
 /// Returns the delay, with jitter, before the next address is dialed as well.
 fn dial_stagger_delay() -> Duration {
-    STAGGER.mul_f64(1.0 + rand::random::<f64>() / 2.0)
+    STAGGER_DELAY.mul_f64(1.0 + rand::random::<f64>() / 2.0)
 }
 
 fn connect_failed_error(address: &DialAddress, source: io::Error) -> DialError {
@@ -367,7 +399,7 @@ fn connect_failed_error(address: &DialAddress, source: io::Error) -> DialError {
 }
 
 /// Classifies a handshake error by what the user has to do about it.
-fn explain(address: &DialAddress, error: io::Error) -> DialError {
+fn classify_handshake_error(address: &DialAddress, error: io::Error) -> DialError {
     let address = address.to_string();
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsError>());
     match tls {
@@ -382,27 +414,31 @@ fn explain(address: &DialAddress, error: io::Error) -> DialError {
 fn untrusted_certificate_error(address: String, reason: &CertificateError) -> DialError {
     match reason {
         CertificateError::NotValidYetContext { time, not_before } => {
-            let when = format!("from {}", words(*not_before));
-            return DialError::Clock { address, when, now: words(*time) };
+            let validity = format!("from {}", format_time(*not_before));
+            return DialError::Clock { address, when: validity, now: format_time(*time) };
         }
         CertificateError::ExpiredContext { time, not_after } => {
-            let when = format!("until {}", words(*not_after));
-            return DialError::Clock { address, when, now: words(*time) };
+            let validity = format!("until {}", format_time(*not_after));
+            return DialError::Clock { address, when: validity, now: format_time(*time) };
         }
         CertificateError::Other(other) => {
             if let Some(PinMismatch { expected, presented }) = other.0.downcast_ref() {
-                let (expected, presented) = (expected.to_string(), presented.clone());
-                return DialError::OtherGroup { address, expected, presented };
+                return DialError::OtherGroup {
+                    address,
+                    expected: expected.to_string(),
+                    presented: presented.clone(),
+                };
             }
         }
         _ => {}
     }
+
     DialError::Certificate { address, source: TlsError::InvalidCertificate(reason.clone()) }
 }
 
 /// Formats a time like `2026-12-24T15:00:00Z`.
-fn words(at: UnixTime) -> String {
+fn format_time(time: UnixTime) -> String {
     // RFC 3339 cannot represent times after the year 9999.
-    let at = Duration::from_secs(at.as_secs().min(253_402_300_799));
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + at).to_string()
+    let time = Duration::from_secs(time.as_secs().min(253_402_300_799));
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + time).to_string()
 }

@@ -33,48 +33,50 @@ pub(super) struct FailoverConnection {
     cork: Cork,
     dialer: Arc<Dialer>,
     /// Index of the connection's address.
-    at: usize,
-    patience: Duration,
-    questions: Http2FrameTracker,
+    address_index: usize,
+    response_timeout: Duration,
+    frame_tracker: Http2FrameTracker,
     /// When the oldest frame that still awaits a response was written.
-    said: Option<Instant>,
-    /// Fires when the response timeout expires. Meaningless while `said` is `None`.
+    waiting_since: Option<Instant>,
+    /// Fires when the response timeout expires. Meaningless while `waiting_since` is `None`.
     timer: Pin<Box<Sleep>>,
     /// The running probe that checks whether the coordinator is unresponsive.
-    asking: Option<FailoverProbe>,
+    probe: Option<FailoverProbe>,
     /// Whether the socket's send buffer is full.
-    is_full: bool,
+    is_send_buffer_full: bool,
 }
 
 impl fmt::Debug for FailoverConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FailoverConnection").field("at", &self.at).finish_non_exhaustive()
+        f.debug_struct("FailoverConnection")
+            .field("address_index", &self.address_index)
+            .finish_non_exhaustive()
     }
 }
 
 impl FailoverConnection {
-    pub(super) fn new(dialled: DialledConnection, dialer: Arc<Dialer>) -> Self {
-        let DialledConnection { stream, at } = dialled;
+    pub(super) fn new(connection: DialledConnection, dialer: Arc<Dialer>) -> Self {
+        let DialledConnection { stream, address_index } = connection;
         let timer = Box::pin(sleep(RESPONSE_TIMEOUT));
         Self {
             stream,
             cork: Cork::default(),
             dialer,
-            at,
-            patience: RESPONSE_TIMEOUT,
-            questions: Http2FrameTracker::new(),
-            said: None,
+            address_index,
+            response_timeout: RESPONSE_TIMEOUT,
+            frame_tracker: Http2FrameTracker::new(),
+            waiting_since: None,
             timer,
-            asking: None,
-            is_full: false,
+            probe: None,
+            is_send_buffer_full: false,
         }
     }
 
-    fn say(&mut self, cx: &mut Context<'_>) {
-        if self.said.is_none() && self.dialer.has_multiple_addresses() {
+    fn start_response_timer(&mut self, cx: &mut Context<'_>) {
+        if self.waiting_since.is_none() && self.dialer.has_multiple_addresses() {
             let now = Instant::now();
-            self.said = Some(now);
-            self.timer.as_mut().reset(now + self.patience);
+            self.waiting_since = Some(now);
+            self.timer.as_mut().reset(now + self.response_timeout);
             // Poll the timer to register the waker, because the writer may not read until it is
             // woken.
             let _ = self.timer.as_mut().poll(cx);
@@ -85,54 +87,61 @@ impl FailoverConnection {
     ///
     /// A probe costs two coordinators a handshake each. The timer therefore starts only for a frame
     /// that expects a response, or for a full send buffer, which no ping can get through.
-    fn wrote<'a>(
+    fn track_write<'a>(
         &mut self,
         pieces: impl IntoIterator<Item = &'a [u8]>,
         written: &Poll<io::Result<usize>>,
         cx: &mut Context<'_>,
     ) {
-        let mut left = if let Poll::Ready(Ok(count)) = written { *count } else { 0 };
-        let mut waits = written.is_pending();
+        let mut remaining = if let Poll::Ready(Ok(count)) = written { *count } else { 0 };
+        let mut expects_response = written.is_pending();
         for piece in pieces {
-            let taken = &piece[..left.min(piece.len())];
-            left -= taken.len();
-            waits |= self.questions.completes_request_frame(taken);
+            let accepted = &piece[..remaining.min(piece.len())];
+            remaining -= accepted.len();
+            expects_response |= self.frame_tracker.completes_request_frame(accepted);
         }
+
         // The send buffer has drained, so the peer is reading a long message over a slow link and
         // could not have responded yet. Restart the timer.
-        if std::mem::replace(&mut self.is_full, written.is_pending()) && written.is_ready() {
-            waits |= self.said.take().is_some();
-            self.asking = None;
+        if std::mem::replace(&mut self.is_send_buffer_full, written.is_pending())
+            && written.is_ready()
+        {
+            expects_response |= self.waiting_since.take().is_some();
+            self.probe = None;
         }
-        if waits {
-            self.say(cx);
+
+        if expects_response {
+            self.start_response_timer(cx);
         }
     }
 
-    fn hear(&mut self) {
-        if self.said.take().is_some_and(|since| since.elapsed() < RESPONSE_TIMEOUT) {
-            self.patience = (self.patience / 2).max(RESPONSE_TIMEOUT);
+    fn record_response(&mut self) {
+        if self.waiting_since.take().is_some_and(|since| since.elapsed() < RESPONSE_TIMEOUT) {
+            self.response_timeout = (self.response_timeout / 2).max(RESPONSE_TIMEOUT);
         }
-        self.asking = None;
+        self.probe = None;
     }
 
     /// Returns whether the coordinator is unresponsive. Call this when there is nothing to read.
     fn poll_unresponsive(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.asking.is_none() {
-            if self.said.is_none() || self.timer.as_mut().poll(cx).is_pending() {
+        if self.probe.is_none() {
+            if self.waiting_since.is_none() || self.timer.as_mut().poll(cx).is_pending() {
                 return false;
             }
-            let (dialer, at) = (self.dialer.clone(), self.at);
-            self.asking = Some(Box::pin(async move { dialer.is_silent(at).await }));
+            let dialer = self.dialer.clone();
+            let address_index = self.address_index;
+            self.probe = Some(Box::pin(async move { dialer.is_unresponsive(address_index).await }));
         }
-        let Some(asking) = &mut self.asking else { return false };
-        match asking.as_mut().poll(cx) {
+
+        let Some(probe) = &mut self.probe else { return false };
+        match probe.as_mut().poll(cx) {
             Poll::Pending => false,
             Poll::Ready(true) => true,
             Poll::Ready(false) => {
                 // The coordinator is only slow. The next ping or request restarts the timer.
-                (self.asking, self.said) = (None, None);
-                self.patience = (self.patience * 2).min(RESPONSE_TIMEOUT_MAX);
+                self.probe = None;
+                self.waiting_since = None;
+                self.response_timeout = (self.response_timeout * 2).min(RESPONSE_TIMEOUT_MAX);
                 false
             }
         }
@@ -147,12 +156,12 @@ impl AsyncRead for FailoverConnection {
     ) -> Poll<io::Result<()>> {
         match Pin::new(&mut self.stream).poll_read(cx, buffer) {
             Poll::Ready(read) => {
-                self.hear();
+                self.record_response();
                 Poll::Ready(read)
             }
             Poll::Pending if self.poll_unresponsive(cx) => {
-                let silent = "the coordinator stopped responding, and another one is reachable";
-                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, silent)))
+                let message = "the coordinator stopped responding, and another one is reachable";
+                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)))
             }
             Poll::Pending => Poll::Pending,
         }
@@ -168,9 +177,10 @@ impl AsyncWrite for FailoverConnection {
         let now = std::time::Instant::now();
         ready!(self.cork.poll_write_allowed(cx, bytes.len(), now));
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.wrote([bytes], &written, cx);
-        self.cork.note(written, now)
+        self.track_write([bytes], &written, cx);
+        self.cork.record_write(written, now)
     }
+
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -180,15 +190,18 @@ impl AsyncWrite for FailoverConnection {
         let now = std::time::Instant::now();
         ready!(self.cork.poll_write_allowed(cx, bytes, now));
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.wrote(slices.iter().map(|slice| &**slice), &written, cx);
-        self.cork.note(written, now)
+        self.track_write(slices.iter().map(|slice| &**slice), &written, cx);
+        self.cork.record_write(written, now)
     }
+
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
     }
+
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
+
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
@@ -250,7 +263,7 @@ mod tests {
             names: vec![ServerName::try_from(USER_SERVER_NAME).expect("a name")],
             config: Arc::new(config),
             uses_proxies: false,
-            limit,
+            connect_timeout: limit,
             preferred: AtomicUsize::new(0),
             spare: Mutex::default(),
         })
@@ -264,7 +277,7 @@ mod tests {
         let dialer = dialer(&ca, vec![address, other], LONG * 10);
         let (dialled, conn) = tokio::join!(dialer.dial(), first.accept());
         let (dialled, _conn) = (dialled.expect("connected"), conn.expect("accepted"));
-        assert_eq!(dialled.at, 0);
+        assert_eq!(dialled.address_index, 0);
         let mut line = FailoverConnection::new(dialled, dialer.clone());
         // Simulate a stopped coordinator: the connection stays open, and new connections get no
         // response.
@@ -274,7 +287,7 @@ mod tests {
         let error = timeout(LONG, line.read_u8()).await.expect("it is given up").expect_err("cut");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut, "{error}");
         let next = timeout(LONG, dialer.dial()).await.expect("no wait").expect("connected");
-        assert_eq!(next.at, 1);
+        assert_eq!(next.address_index, 1);
         second.accept().await.expect("it was the other one that answered");
     }
 
@@ -292,7 +305,7 @@ mod tests {
             tokio::io::copy_bidirectional(&mut caller, &mut behind).await
         };
         tokio::select! {
-            is_silent = dialer.is_silent(0) => assert!(is_silent),
+            is_unresponsive = dialer.is_unresponsive(0) => assert!(is_unresponsive),
             ended = slowly => panic!("it is not kept: {ended:?}"),
         }
         let (made, _) = dialer.spare.lock().expect("no panic").take().expect("it is kept");
@@ -333,9 +346,9 @@ mod tests {
         let pieces = [io::IoSlice::new(PREFACE), io::IoSlice::new(&report)];
         let written = line.write_vectored(&pieces).await.expect("written");
         assert_eq!(written, PREFACE.len() + report.len());
-        assert_eq!(line.said, None);
+        assert_eq!(line.waiting_since, None);
         line.write_all(&ping()).await.expect("written");
-        assert!(line.said.is_some());
+        assert!(line.waiting_since.is_some());
     }
 
     #[tokio::test]
@@ -343,7 +356,7 @@ mod tests {
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let ((_one, first), (_two, second)) = (stopped().await, stopped().await);
         let dialer = dialer(&ca, vec![first, second], Duration::from_millis(200));
-        assert!(!dialer.is_silent(0).await);
+        assert!(!dialer.is_unresponsive(0).await);
         assert!(dialer.spare.lock().expect("no panic").is_none());
     }
 }

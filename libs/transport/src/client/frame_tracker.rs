@@ -7,7 +7,7 @@
 /// Length of the client connection preface, which precedes the first frame.
 const PREFACE_BYTES: usize = 24;
 /// Size of a frame header: length (3 bytes), type, flags and stream ID (4 bytes).
-const HEAD_BYTES: usize = 9;
+const HEADER_BYTES: usize = 9;
 
 const DATA: u8 = 0x0;
 const HEADERS: u8 = 0x1;
@@ -22,33 +22,37 @@ const ACK: u8 = 0x1;
 #[derive(Debug)]
 pub(super) struct Http2FrameTracker {
     /// Bytes remaining before the next frame header.
-    rest: usize,
-    head: [u8; HEAD_BYTES],
-    /// Number of bytes of `head` seen so far.
-    known: usize,
+    bytes_to_skip: usize,
+    header: [u8; HEADER_BYTES],
+    /// Number of bytes of `header` seen so far.
+    header_len: usize,
 }
 
 impl Http2FrameTracker {
     /// Creates a tracker for a connection on which nothing has been written.
     pub(super) fn new() -> Self {
-        Self { rest: PREFACE_BYTES, head: [0; HEAD_BYTES], known: 0 }
+        Self { bytes_to_skip: PREFACE_BYTES, header: [0; HEADER_BYTES], header_len: 0 }
     }
 
     /// Consumes the next written bytes. Returns whether they complete the header of a frame that
     /// expects a response: the start or end of a request, a ping or settings.
     pub(super) fn completes_request_frame(&mut self, mut written: &[u8]) -> bool {
-        let mut asks = false;
+        let mut expects_response = false;
         while !written.is_empty() {
-            let passed = self.rest.min(written.len());
-            self.rest -= passed;
-            let more = (HEAD_BYTES - self.known).min(written.len() - passed);
-            self.head[self.known..][..more].copy_from_slice(&written[passed..][..more]);
-            self.known += more;
-            written = &written[passed + more..];
-            if self.known == HEAD_BYTES {
-                let [a, b, c, kind, flags, ..] = self.head;
-                (self.rest, self.known) = (u32::from_be_bytes([0, a, b, c]) as usize, 0);
-                asks |= match kind {
+            let skipped = self.bytes_to_skip.min(written.len());
+            self.bytes_to_skip -= skipped;
+
+            let copied = (HEADER_BYTES - self.header_len).min(written.len() - skipped);
+            self.header[self.header_len..][..copied].copy_from_slice(&written[skipped..][..copied]);
+            self.header_len += copied;
+            written = &written[skipped + copied..];
+
+            if self.header_len == HEADER_BYTES {
+                let [length_high, length_middle, length_low, kind, flags, ..] = self.header;
+                self.bytes_to_skip =
+                    u32::from_be_bytes([0, length_high, length_middle, length_low]) as usize;
+                self.header_len = 0;
+                expects_response |= match kind {
                     HEADERS => true,
                     DATA => flags & END_STREAM != 0,
                     SETTINGS | PING => flags & ACK == 0,
@@ -56,7 +60,7 @@ impl Http2FrameTracker {
                 };
             }
         }
-        asks
+        expects_response
     }
 }
 

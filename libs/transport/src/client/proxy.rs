@@ -19,43 +19,48 @@ use super::address::DialAddress;
 /// A proxy and the destination to reach through it.
 #[derive(Debug)]
 pub(super) struct Proxy {
-    by: Intercept,
-    to: Uri,
+    server: Intercept,
+    destination: Uri,
 }
 
 impl Proxy {
     /// Returns the proxy that the environment configures for `address`. Loopback addresses never
     /// use one.
-    pub(super) fn to(address: &DialAddress) -> Option<Self> {
+    pub(super) fn for_address(address: &DialAddress) -> Option<Self> {
         static RULES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
-        Self::by(&RULES, address)
+        Self::from_rules(&RULES, address)
     }
 
-    fn by(rules: &Matcher, address: &DialAddress) -> Option<Self> {
-        let to: Uri = format!("https://{address}").parse().ok()?;
-        let by = rules.intercept(&to).filter(|_| !address.is_this_host())?;
-        if by.uri().scheme() != Some(&Scheme::HTTP) {
-            static TOLD: Once = Once::new();
-            TOLD.call_once(|| {
-                tracing::warn!(proxy = %by.uri(), "only `http://` proxies are supported; connecting directly");
+    fn from_rules(rules: &Matcher, address: &DialAddress) -> Option<Self> {
+        let destination: Uri = format!("https://{address}").parse().ok()?;
+        if address.is_loopback() {
+            return None;
+        }
+
+        let server = rules.intercept(&destination)?;
+        if server.uri().scheme() != Some(&Scheme::HTTP) {
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| {
+                tracing::warn!(proxy = %server.uri(), "only `http://` proxies are supported; connecting directly");
             });
             return None;
         }
-        Some(Self { by, to })
+        Some(Self { server, destination })
     }
 
     /// Opens a tunnel with `CONNECT`. From then on the proxy only forwards bytes.
     pub(super) async fn connect(&self) -> io::Result<TcpStream> {
-        let mut tunnel = Tunnel::new(self.by.uri().clone(), HttpConnector::new());
-        if let Some(login) = self.by.basic_auth() {
-            tunnel = tunnel.with_auth(login.clone());
+        let mut tunnel = Tunnel::new(self.server.uri().clone(), HttpConnector::new());
+        if let Some(credentials) = self.server.basic_auth() {
+            tunnel = tunnel.with_auth(credentials.clone());
         }
-        let connected = tunnel.call(self.to.clone()).await;
+
+        let connected = tunnel.call(self.destination.clone()).await;
         connected.map(hyper_util::rt::TokioIo::into_inner).map_err(|error| {
             let cause = error.source().map_or_else(String::new, |cause| format!(" ({cause})"));
             io::Error::other(format!(
                 "cannot connect through proxy {}: {error}{cause}",
-                self.by.uri()
+                self.server.uri()
             ))
         })
     }
@@ -77,10 +82,12 @@ mod tests {
         let rules =
             Matcher::builder().https("http://proxy:3128").no("example.org,10.0.0.0/8").build();
         for direct in ["localhost", "127.0.0.1:9", "[::1]", "ci.example.org", "10.1.2.3"] {
-            assert!(Proxy::by(&rules, &address(direct)).is_none(), "{direct}");
+            assert!(Proxy::from_rules(&rules, &address(direct)).is_none(), "{direct}");
         }
-        assert!(Proxy::by(&rules, &address("ci.example.com")).is_some());
-        assert!(Proxy::by(&Matcher::builder().build(), &address("ci.example.com")).is_none());
+        assert!(Proxy::from_rules(&rules, &address("ci.example.com")).is_some());
+        assert!(
+            Proxy::from_rules(&Matcher::builder().build(), &address("ci.example.com")).is_none()
+        );
     }
 
     #[test]
@@ -93,7 +100,11 @@ mod tests {
             ("proxy:3128", true),
         ] {
             let rules = Matcher::builder().all(proxy).build();
-            assert_eq!(Proxy::by(&rules, &address("ci.example.com")).is_some(), is_used, "{proxy}");
+            assert_eq!(
+                Proxy::from_rules(&rules, &address("ci.example.com")).is_some(),
+                is_used,
+                "{proxy}"
+            );
         }
     }
 
@@ -101,7 +112,8 @@ mod tests {
     async fn proxy_connect_sends_host_name_and_tunnels_following_bytes() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let at = format!("http://me:secret@{}", listener.local_addr().expect("an address"));
-        let proxy = Proxy::by(&Matcher::builder().https(at).build(), &address("ci.example.com"));
+        let proxy =
+            Proxy::from_rules(&Matcher::builder().https(at).build(), &address("ci.example.com"));
         let proxy = proxy.expect("one is named");
         for answer in ["HTTP/1.1 200 OK\r\n\r\n", "HTTP/1.1 403 Forbidden\r\n\r\n"] {
             let served = async {

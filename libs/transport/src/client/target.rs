@@ -31,7 +31,7 @@ const WINDOW_BYTES_MAX: u32 = (1 << 31) - 1;
 pub struct ClusterTarget {
     dialer: Arc<Dialer>,
     /// The client certificate, shared by all clones of this target.
-    shown: Option<Arc<ClientCertResolver>>,
+    client_cert: Option<Arc<ClientCertResolver>>,
     /// Verifies server certificates. Shared by all clones of this target.
     verifier: Arc<ClusterCertVerifier>,
 }
@@ -46,58 +46,63 @@ impl ClusterTarget {
     /// Creates a target that authenticates as the agent `identity`.
     pub fn agent(addresses: &[String], identity: &AgentIdentity) -> Result<Self, DialError> {
         let trust = TrustAnchor::Any(identity.authorities().to_vec());
-        let shown = (identity.chain(), identity.key());
-        Self::new(addresses, &[AGENT_SERVER_NAME], trust, Some(shown))
+        let client_cert = (identity.chain(), identity.key());
+        Self::new(addresses, &[AGENT_SERVER_NAME], trust, Some(client_cert))
     }
 
     /// Creates a target for one coordinator to reach others. They must present peer certificates
     /// too.
     pub fn peer(addresses: &[String], identity: &TlsIdentity) -> Result<Self, DialError> {
         let trust = TrustAnchor::Any(identity.client_roots.clone());
-        let shown = (identity.chain.clone(), identity.key.clone_key());
-        Self::new(addresses, &[PEER_SERVER_NAME], trust, Some(shown))
+        let client_cert = (identity.chain.clone(), identity.key.clone_key());
+        Self::new(addresses, &[PEER_SERVER_NAME], trust, Some(client_cert))
     }
 
     fn new(
         addresses: &[String],
         names: &[&'static str],
         trust: TrustAnchor,
-        shown: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+        client_cert: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
     ) -> Result<Self, DialError> {
         let addresses =
             addresses.iter().map(|text| DialAddress::parse(text)).collect::<Result<Vec<_>, _>>()?;
         if addresses.is_empty() {
             return Err(DialError::NoAddress);
         }
-        let name = |name: &&'static str| ServerName::try_from(*name).expect("a plain DNS name");
-        let names_of_server = names.iter().map(name).collect();
+
+        let server_names = names
+            .iter()
+            .map(|name| ServerName::try_from(*name).expect("a plain DNS name"))
+            .collect();
         let verifier = Arc::new(ClusterCertVerifier::new(trust, names == [PEER_SERVER_NAME]));
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(DialError::Identity)?
             .dangerous()
             .with_custom_certificate_verifier(verifier.clone());
-        let shown = shown
+
+        let client_cert = client_cert
             .map(|(chain, key)| ClientCertResolver::new(chain, key).map(Arc::new))
             .transpose()
             .map_err(DialError::Identity)?;
-        let mut config = match &shown {
+        let mut config = match &client_cert {
             None => builder.with_no_client_auth(),
-            Some(shown) => builder.with_client_cert_resolver(shown.clone()),
+            Some(client_cert) => builder.with_client_cert_resolver(client_cert.clone()),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
         // Verify the server in full on every connection. Connections are few and long-lived.
         config.resumption = Resumption::disabled();
+
         let dialer = Dialer {
             addresses: Arc::new(RwLock::new(addresses)),
-            names: names_of_server,
+            names: server_names,
             config: Arc::new(config),
             uses_proxies: names != [PEER_SERVER_NAME],
-            limit: limits::CONNECT_TIMEOUT,
+            connect_timeout: limits::CONNECT_TIMEOUT,
             preferred: AtomicUsize::new(0),
             spare: Mutex::default(),
         };
-        Ok(Self { dialer: Arc::new(dialer), shown, verifier })
+        Ok(Self { dialer: Arc::new(dialer), client_cert, verifier })
     }
 
     /// Returns the coordinator addresses as `host:port`.
@@ -107,12 +112,13 @@ impl ClusterTarget {
 
     /// Adds fallback addresses to this target and all its clones. Malformed ones are ignored.
     pub fn learn(&self, addresses: &[String]) {
-        self.dialer.learn(addresses.iter().filter_map(|text| DialAddress::parse(text).ok()));
+        self.dialer
+            .add_addresses(addresses.iter().filter_map(|text| DialAddress::parse(text).ok()));
     }
 
     /// Returns the pins of the trusted CAs.
     pub fn trusted(&self) -> Vec<CaPin> {
-        self.verifier.trusted()
+        self.verifier.trusted_pins()
     }
 
     /// Replaces the trusted CAs of this target and all its clones.
@@ -126,26 +132,26 @@ impl ClusterTarget {
     /// # Errors
     /// Fails if the target has no client certificate, or the identity cannot be used.
     pub fn show(&self, identity: &AgentIdentity) -> Result<(), DialError> {
-        let shown = self.shown.as_ref().ok_or_else(|| {
+        let client_cert = self.client_cert.as_ref().ok_or_else(|| {
             DialError::Identity(rustls::Error::General(
                 "the target has no client certificate".into(),
             ))
         })?;
-        shown.replace(identity.chain(), identity.key()).map_err(DialError::Identity)?;
+        client_cert.replace(identity.chain(), identity.key()).map_err(DialError::Identity)?;
         self.trust(identity.authorities().to_vec());
         Ok(())
     }
 
-    /// Sets the connect timeout per address to `limit` instead of [`limits::CONNECT_TIMEOUT`].
+    /// Sets the connect timeout per address, instead of [`limits::CONNECT_TIMEOUT`].
     #[must_use]
-    pub fn connect_timeout(self, limit: Duration) -> Self {
+    pub fn connect_timeout(self, connect_timeout: Duration) -> Self {
         let old = &self.dialer;
         let dialer = Dialer {
             addresses: old.addresses.clone(),
             names: old.names.clone(),
             config: old.config.clone(),
             uses_proxies: old.uses_proxies,
-            limit,
+            connect_timeout,
             preferred: AtomicUsize::new(0),
             spare: Mutex::default(),
         };
@@ -161,8 +167,8 @@ impl ClusterTarget {
     /// later breaks, or becomes unresponsive while another address responds, the next request
     /// reconnects.
     pub async fn connect(&self) -> Result<Channel, DialError> {
-        let first = self.dialer.dial().await?;
-        let connector = connector(self.dialer.clone(), Some(first));
+        let connection = self.dialer.dial().await?;
+        let connector = connector(self.dialer.clone(), Some(connection));
         endpoint().connect_with_connector(connector).await.map_err(DialError::Http)
     }
 
@@ -173,9 +179,10 @@ impl ClusterTarget {
     }
 
     /// Returns a lazy channel for many responses that are read slowly or not at all. Other streams
-    /// on the connection stall only when `unread` streams have filled their windows.
-    pub fn lazy_for_slow_readers(&self, unread: u32) -> Channel {
-        let window = limits::STREAM_WINDOW_BYTES.saturating_mul(unread).min(WINDOW_BYTES_MAX);
+    /// on the connection stall only when `unread_streams` streams have filled their windows.
+    pub fn lazy_for_slow_readers(&self, unread_streams: u32) -> Channel {
+        let window =
+            limits::STREAM_WINDOW_BYTES.saturating_mul(unread_streams).min(WINDOW_BYTES_MAX);
         endpoint()
             .initial_connection_window_size(window)
             .connect_with_connector_lazy(connector(self.dialer.clone(), None))

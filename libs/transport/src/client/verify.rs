@@ -53,7 +53,7 @@ impl ClusterCertVerifier {
         *self.trust.write().unwrap_or_else(PoisonError::into_inner) = trust;
     }
 
-    pub(super) fn trusted(&self) -> Vec<CaPin> {
+    pub(super) fn trusted_pins(&self) -> Vec<CaPin> {
         let pins = |authorities: &[CertificateDer<'_>]| {
             authorities.iter().filter_map(|authority| CaPin::of(authority).ok()).collect()
         };
@@ -73,15 +73,17 @@ impl ClusterCertVerifier {
             TrustAnchor::Any(authorities) => Ok(authorities.clone()),
             TrustAnchor::Pin(pin) => match pin.find(chain) {
                 Some(ca) => Ok(vec![ca.clone().into_owned()]),
-                None => Err(Error::InvalidCertificate(CertificateError::Other(OtherError(
-                    Arc::new(PinMismatch { expected: *pin, presented: presented(chain) }),
-                )))),
+                None => {
+                    Err(Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(
+                        PinMismatch { expected: *pin, presented: describe_presented_pin(chain) },
+                    )))))
+                }
             },
         }
     }
 }
 
-fn presented(chain: &[CertificateDer<'_>]) -> String {
+fn describe_presented_pin(chain: &[CertificateDer<'_>]) -> String {
     // The cluster's CA comes first, followed by its issuers, if any.
     match chain.first().map(CaPin::of) {
         Some(Ok(pin)) => pin.to_string(),
@@ -103,11 +105,18 @@ impl ServerCertVerifier for ClusterCertVerifier {
         for authority in self.authorities(intermediates)? {
             roots.add(authority)?;
         }
-        let chain = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
-            .build()
-            .map_err(|error| Error::General(error.to_string()))?;
-        let verified =
-            chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
+        let chain_verifier =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
+                .build()
+                .map_err(|error| Error::General(error.to_string()))?;
+
+        let verified = chain_verifier.verify_server_cert(
+            end_entity,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        )?;
         if self.peers_only && !matches!(CertRole::of(end_entity), Ok(CertRole::Peer(_))) {
             return Err(Error::InvalidCertificate(CertificateError::InvalidPurpose));
         }
@@ -118,20 +127,20 @@ impl ServerCertVerifier for ClusterCertVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = provider().signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signed, &algorithms)
+        verify_tls12_signature(message, certificate, signature, &algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = provider().signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signed, &algorithms)
+        verify_tls13_signature(message, certificate, signature, &algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -34,41 +34,42 @@ pub enum TlsConfigError {
 #[derive(Debug)]
 pub(super) struct ListenerTlsConfigs {
     /// For server names that need no client certificate. `None` on the peer port.
-    open: Option<Arc<ServerConfig>>,
+    anonymous: Option<Arc<ServerConfig>>,
     /// For server names that require a client certificate.
-    identified: Arc<ServerConfig>,
+    authenticated: Arc<ServerConfig>,
 }
 
 impl ListenerTlsConfigs {
     pub(super) fn new(audience: Audience, identity: &TlsIdentity) -> Result<Self, TlsConfigError> {
         let verifier = RoleVerifier::new(audience, &identity.client_roots)?;
         let builder = builder()?.with_client_cert_verifier(Arc::new(verifier));
-        let mut identified = builder
+        let mut authenticated = builder
             .with_single_cert(identity.chain.clone(), identity.key.clone_key())
             .map_err(TlsConfigError::Identity)?;
         // Disable session resumption, which would skip the check of the certificate's validity
         // period.
-        identified.session_storage = Arc::new(NoServerSessionStorage {});
-        identified.send_tls13_tickets = 0;
-        let open = match audience {
+        authenticated.session_storage = Arc::new(NoServerSessionStorage {});
+        authenticated.send_tls13_tickets = 0;
+
+        let anonymous = match audience {
             Audience::Peers => None,
             Audience::UsersAndAgents => {
                 Some(config_without_client_auth(identity).map(with_protocols).map(Arc::new)?)
             }
         };
-        Ok(Self { open, identified: Arc::new(with_protocols(identified)) })
+        Ok(Self { anonymous, authenticated: Arc::new(with_protocols(authenticated)) })
     }
 
     /// Returns whether this listener accepts only peers.
     pub(super) fn is_for_peers(&self) -> bool {
-        self.open.is_none()
+        self.anonymous.is_none()
     }
 
     /// Returns the configuration for a client that requests the server name `name` (SNI).
     pub(super) fn for_name(&self, name: Option<&str>) -> Arc<ServerConfig> {
-        match &self.open {
-            Some(open) if name != Some(AGENT_SERVER_NAME) => open.clone(),
-            _ => self.identified.clone(),
+        match &self.anonymous {
+            Some(anonymous) if name != Some(AGENT_SERVER_NAME) => anonymous.clone(),
+            _ => self.authenticated.clone(),
         }
     }
 }

@@ -67,17 +67,17 @@ pub struct TlsConn {
     cork: Cork,
     info: ConnectInfo,
     /// Set until the client has sent enough bytes to start a request.
-    opening: Option<FirstBytesDeadline>,
+    first_bytes: Option<FirstBytesDeadline>,
     /// The permit held by a connection without a client certificate.
-    ticket: Option<FairPermit>,
+    permit: Option<FairPermit>,
     /// Aborts the connection when it completes, if set.
-    over: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    abort_signal: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
 /// The number of initial bytes still expected, and their deadline.
 struct FirstBytesDeadline {
-    missing: usize,
-    until: Pin<Box<Sleep>>,
+    missing_bytes: usize,
+    timer: Pin<Box<Sleep>>,
 }
 
 impl fmt::Debug for TlsConn {
@@ -99,29 +99,30 @@ impl TlsConn {
             }
             _ => (ClientIdentity::Anonymous, None),
         };
-        let opening = Some(FirstBytesDeadline {
-            missing: FIRST_BYTES,
-            until: Box::pin(tokio::time::sleep(FIRST_BYTES_TIMEOUT)),
+
+        let first_bytes = Some(FirstBytesDeadline {
+            missing_bytes: FIRST_BYTES,
+            timer: Box::pin(tokio::time::sleep(FIRST_BYTES_TIMEOUT)),
         });
         let info = ConnectInfo { peer_addr, identity, not_after_ms };
         Ok(Self {
             stream: Box::new(stream),
             cork: Cork::default(),
             info,
-            opening,
-            ticket: None,
-            over: None,
+            first_bytes,
+            permit: None,
+            abort_signal: None,
         })
     }
 
-    /// Holds `ticket` for the lifetime of the connection.
-    pub(super) fn hold(&mut self, ticket: FairPermit) {
-        self.ticket = Some(ticket);
+    /// Holds `permit` for the lifetime of the connection.
+    pub(super) fn hold_permit(&mut self, permit: FairPermit) {
+        self.permit = Some(permit);
     }
 
-    /// Aborts the connection when `over` is cancelled.
-    pub(super) fn abort_on_cancel(&mut self, over: CancellationToken) {
-        self.over = Some(Box::pin(over.cancelled_owned()));
+    /// Aborts the connection when `abort_signal` is cancelled.
+    pub(super) fn abort_on_cancel(&mut self, abort_signal: CancellationToken) {
+        self.abort_signal = Some(Box::pin(abort_signal.cancelled_owned()));
     }
 
     /// Returns the client's address and identity.
@@ -132,17 +133,18 @@ impl TlsConn {
 
 /// Extracts the client's identity from a certificate that the handshake has verified.
 fn identity_of(leaf: &CertificateDer<'_>, now: UnixTime) -> io::Result<ClientIdentity> {
-    let invalid = |what: &'static str| io::Error::new(io::ErrorKind::InvalidData, what);
+    let invalid = |message: &'static str| io::Error::new(io::ErrorKind::InvalidData, message);
     let role =
         CertRole::of(leaf).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let parsed = ParsedCertificate::try_from(leaf)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let fingerprint = Digest::of(&parsed.subject_public_key_info());
-    let (begin, end) = certificate_validity_period(leaf)
+    let (not_before, not_after) = certificate_validity_period(leaf)
         .ok_or_else(|| invalid("cannot read the certificate's validity period"))?;
+
     Ok(match role {
         CertRole::Peer(id) => ClientIdentity::Peer { id, fingerprint },
-        CertRole::Agent(node) if now < begin || now > end => {
+        CertRole::Agent(node) if now < not_before || now > not_after => {
             ClientIdentity::ExpiredAgent { node, fingerprint }
         }
         CertRole::Agent(node) => ClientIdentity::Agent { node, fingerprint },
@@ -162,28 +164,30 @@ impl AsyncRead for TlsConn {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(over) = &mut self.over
-            && over.as_mut().poll(cx).is_ready()
+        if let Some(abort_signal) = &mut self.abort_signal
+            && abort_signal.as_mut().poll(cx).is_ready()
         {
             // The future has completed and must not be polled again.
-            self.over = None;
+            self.abort_signal = None;
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        let before = buffer.filled().len();
+
+        let filled_before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
-        let Some(opening) = &mut self.opening else { return polled };
+
+        let Some(first_bytes) = &mut self.first_bytes else { return polled };
         match &polled {
             Poll::Ready(_) => {
-                let read = buffer.filled().len().saturating_sub(before);
-                opening.missing = opening.missing.saturating_sub(read);
-                if opening.missing == 0 {
-                    self.opening = None;
+                let read = buffer.filled().len().saturating_sub(filled_before);
+                first_bytes.missing_bytes = first_bytes.missing_bytes.saturating_sub(read);
+                if first_bytes.missing_bytes == 0 {
+                    self.first_bytes = None;
                 }
                 polled
             }
-            Poll::Pending if opening.until.as_mut().poll(cx).is_ready() => {
-                let silent = "timed out waiting for client data after the TLS handshake";
-                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, silent)))
+            Poll::Pending if first_bytes.timer.as_mut().poll(cx).is_ready() => {
+                let message = "timed out waiting for client data after the TLS handshake";
+                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)))
             }
             Poll::Pending => polled,
         }
@@ -199,8 +203,9 @@ impl AsyncWrite for TlsConn {
         let now = std::time::Instant::now();
         ready!(self.cork.poll_write_allowed(cx, bytes.len(), now));
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.cork.note(written, now)
+        self.cork.record_write(written, now)
     }
+
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -210,14 +215,17 @@ impl AsyncWrite for TlsConn {
         let now = std::time::Instant::now();
         ready!(self.cork.poll_write_allowed(cx, bytes, now));
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.cork.note(written, now)
+        self.cork.record_write(written, now)
     }
+
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
     }
+
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
+
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }

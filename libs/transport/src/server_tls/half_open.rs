@@ -28,23 +28,23 @@ type EvictionOrder = (bool, u64);
 
 #[derive(Debug, Default)]
 struct HandshakeTable {
-    next: u64,
-    by_turn: BTreeMap<EvictionOrder, PendingHandshake>,
+    next_sequence: u64,
+    by_eviction_order: BTreeMap<EvictionOrder, PendingHandshake>,
     per_ip: HashMap<IpAddr, usize>,
 }
 
 #[derive(Debug)]
 struct PendingHandshake {
     ip: IpAddr,
-    begun: Instant,
+    started_at: Instant,
     evicted: CancellationToken,
 }
 
 /// A slot in the handshake table, released when dropped.
 #[derive(Debug)]
 pub(super) struct HandshakePermit {
-    owner: Arc<HandshakeLimiter>,
-    turn: EvictionOrder,
+    limiter: Arc<HandshakeLimiter>,
+    order: EvictionOrder,
     ip: IpAddr,
     /// Cancelled when a newer handshake evicts this one.
     pub(super) evicted: CancellationToken,
@@ -61,29 +61,36 @@ impl HandshakeLimiter {
     pub(super) fn admit(self: &Arc<Self>, ip: IpAddr) -> Option<HandshakePermit> {
         let ip = network_of(ip);
         let mut table = self.lock();
+
         // An address with many handshakes can only evict its own.
-        let is_crowded = table.count(ip) >= self.per_ip_max;
-        if table.by_turn.len() >= self.max
-            && let Some((turn, first)) =
-                table.by_turn.iter().find(|(_, guest)| !is_crowded || guest.ip == ip)
+        let is_ip_saturated = table.count(ip) >= self.per_ip_max;
+        if table.by_eviction_order.len() >= self.max
+            && let Some((order, victim)) = table
+                .by_eviction_order
+                .iter()
+                .find(|(_, handshake)| !is_ip_saturated || handshake.ip == ip)
         {
-            let (has_greeted, _) = *turn;
-            let is_honest = has_greeted && first.begun.elapsed() < EXPECTED_HANDSHAKE_TIME;
-            if is_honest && is_crowded {
+            let (has_client_hello, _) = *order;
+            let looks_legitimate =
+                has_client_hello && victim.started_at.elapsed() < EXPECTED_HANDSHAKE_TIME;
+            if looks_legitimate && is_ip_saturated {
                 return None;
             }
-            let turn = *turn;
-            if let Some(first) = table.remove(turn) {
-                first.evicted.cancel();
+
+            let order = *order;
+            if let Some(victim) = table.remove(order) {
+                victim.evicted.cancel();
             }
         }
-        let turn = (false, table.next);
-        table.next += 1;
+
+        let order = (false, table.next_sequence);
+        table.next_sequence += 1;
         let evicted = CancellationToken::new();
-        let guest = PendingHandshake { ip, begun: Instant::now(), evicted: evicted.clone() };
-        table.by_turn.insert(turn, guest);
+        let handshake =
+            PendingHandshake { ip, started_at: Instant::now(), evicted: evicted.clone() };
+        table.by_eviction_order.insert(order, handshake);
         *table.per_ip.entry(ip).or_default() += 1;
-        Some(HandshakePermit { owner: self.clone(), turn, ip, evicted })
+        Some(HandshakePermit { limiter: self.clone(), order, ip, evicted })
     }
 
     fn lock(&self) -> MutexGuard<'_, HandshakeTable> {
@@ -93,7 +100,7 @@ impl HandshakeLimiter {
 
     #[cfg(test)]
     fn len(&self) -> usize {
-        self.lock().by_turn.len()
+        self.lock().by_eviction_order.len()
     }
 }
 
@@ -102,37 +109,37 @@ impl HandshakeTable {
         self.per_ip.get(&ip).copied().unwrap_or(0)
     }
 
-    fn remove(&mut self, turn: EvictionOrder) -> Option<PendingHandshake> {
-        let guest = self.by_turn.remove(&turn)?;
-        match self.per_ip.get_mut(&guest.ip) {
+    fn remove(&mut self, order: EvictionOrder) -> Option<PendingHandshake> {
+        let handshake = self.by_eviction_order.remove(&order)?;
+        match self.per_ip.get_mut(&handshake.ip) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(self.per_ip.remove(&guest.ip)),
+            _ => drop(self.per_ip.remove(&handshake.ip)),
         }
-        Some(guest)
+        Some(handshake)
     }
 }
 
 impl HandshakePermit {
     /// Records that the client has sent its `ClientHello`.
-    pub(super) fn greeted(&mut self) {
-        let mut table = self.owner.lock();
+    pub(super) fn record_client_hello(&mut self) {
+        let mut table = self.limiter.lock();
         // The handshake may have been evicted in the meantime.
-        if let Some(guest) = table.by_turn.remove(&self.turn) {
-            self.turn.0 = true;
-            table.by_turn.insert(self.turn, guest);
+        if let Some(handshake) = table.by_eviction_order.remove(&self.order) {
+            self.order.0 = true;
+            table.by_eviction_order.insert(self.order, handshake);
         }
     }
 
     /// Returns whether this handshake's address is over its limit, in which case a silent client is
     /// not waited for.
-    pub(super) fn is_crowded(&self) -> bool {
-        self.owner.lock().count(self.ip) > self.owner.per_ip_max
+    pub(super) fn is_ip_saturated(&self) -> bool {
+        self.limiter.lock().count(self.ip) > self.limiter.per_ip_max
     }
 }
 
 impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        self.owner.lock().remove(self.turn);
+        self.limiter.lock().remove(self.order);
     }
 }
 
@@ -141,8 +148,17 @@ impl Drop for HandshakePermit {
 pub fn network_of(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V6(v6) => {
-            let s = v6.segments();
-            IpAddr::V6(Ipv6Addr::new(s[0], s[1], s[2], s[3], 0, 0, 0, 0))
+            let segments = v6.segments();
+            IpAddr::V6(Ipv6Addr::new(
+                segments[0],
+                segments[1],
+                segments[2],
+                segments[3],
+                0,
+                0,
+                0,
+                0,
+            ))
         }
         v4 => v4,
     }
@@ -182,11 +198,11 @@ mod tests {
     fn a38_handshakes_without_client_hello_are_evicted_first() {
         let table = HandshakeLimiter::new(100, 3);
         let mut slots = slots(&table, (1..=3).map(|n| format!("10.0.0.{n}")));
-        slots[0].greeted();
+        slots[0].record_client_hello();
         slots.push(table.admit(ip("10.0.0.4")).expect("a place"));
         assert_eq!(kept(&slots), [true, false, true, true]);
         // This `ClientHello` comes too late: the handshake was already evicted.
-        slots[1].greeted();
+        slots[1].record_client_hello();
         assert_eq!(table.len(), 3);
     }
 
@@ -194,10 +210,10 @@ mod tests {
     async fn a38_handshake_burst_from_one_address_does_not_evict_itself() {
         let table = HandshakeLimiter::new(2, 3);
         let mut slots = slots(&table, (0..3).map(|_| "10.0.0.1".into()));
-        slots.iter_mut().for_each(HandshakePermit::greeted);
+        slots.iter_mut().for_each(HandshakePermit::record_client_hello);
         assert!(table.admit(ip("::ffff:10.0.0.1")).is_none(), "they are about to be done");
         slots.push(table.admit(ip("10.0.0.2")).expect("a place for another address"));
-        slots[3].greeted();
+        slots[3].record_client_hello();
         assert_eq!(kept(&slots), [false, true, true, true]);
         tokio::time::sleep(EXPECTED_HANDSHAKE_TIME).await;
         let _late = table.admit(ip("10.0.0.1")).expect("nobody honest takes so long");
@@ -208,7 +224,7 @@ mod tests {
     fn a38_handshake_flood_does_not_evict_other_addresses() {
         let table = HandshakeLimiter::new(2, 3);
         let mut flood = slots(&table, (0..3).map(|_| "10.0.0.1".into()));
-        flood.iter_mut().for_each(HandshakePermit::greeted);
+        flood.iter_mut().for_each(HandshakePermit::record_client_hello);
         let other = table.admit(ip("10.0.0.2")).expect("a place");
         assert!(table.admit(ip("10.0.0.1")).is_none());
         assert!(!other.evicted.is_cancelled());
@@ -219,8 +235,8 @@ mod tests {
         let table = HandshakeLimiter::new(1, 100);
         let first = table.admit(ip("2001:db8:1:2::1")).expect("a place");
         let other = table.admit(ip("2001:db8:1:3::1")).expect("a place");
-        assert!(!first.is_crowded() && !other.is_crowded());
+        assert!(!first.is_ip_saturated() && !other.is_ip_saturated());
         let _second = table.admit(ip("2001:db8:1:2:ffff::9")).expect("a place");
-        assert!(first.is_crowded() && !other.is_crowded());
+        assert!(first.is_ip_saturated() && !other.is_ip_saturated());
     }
 }

@@ -28,11 +28,11 @@ use crate::limits::{EXPECTED_HANDSHAKE_TIME, HANDSHAKE_TIMEOUT, ListenerLimits};
 use crate::{TlsIdentity, descriptor_limit, task};
 
 /// Maximum number of connections waiting for the server to accept them.
-const READY_MAX: usize = 64;
+const ACCEPT_QUEUE_MAX: usize = 64;
 /// Pause after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The response sent to a plain HTTP client before its connection is closed.
-const SPEAK_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length: 46\r\n\r\nThis port speaks TLS only; use https instead.\n";
+const USE_HTTPS_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length: 46\r\n\r\nThis port speaks TLS only; use https instead.\n";
 
 /// An error from opening a listener.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum ListenError {
 pub struct TlsListener {
     local_addr: SocketAddr,
     ready: mpsc::Receiver<TlsConn>,
-    reloader: ListenerControl,
+    control: ListenerControl,
 }
 
 /// Replaces the certificate of a running listener, and drains clients to other coordinators.
@@ -66,18 +66,18 @@ pub struct TlsListener {
 pub struct ListenerControl {
     audience: Audience,
     configs: Arc<watch::Sender<Arc<ListenerTlsConfigs>>>,
-    roaming: DrainSignal,
+    drain_signal: DrainSignal,
 }
 
 /// Server names used by roaming clients, which can fail over to other coordinators. On the peer
 /// port, all clients are roaming.
-const ROAMING: [&str; 2] = [AGENT_SERVER_NAME, ROAMING_SERVER_NAME];
+const ROAMING_SERVER_NAMES: [&str; 2] = [AGENT_SERVER_NAME, ROAMING_SERVER_NAME];
 
 /// Cancelled while roaming clients are being drained. Cancellation closes all their connections.
 type DrainSignal = Arc<Mutex<CancellationToken>>;
 
-fn now(door: &DrainSignal) -> MutexGuard<'_, CancellationToken> {
-    door.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_drain_signal(signal: &DrainSignal) -> MutexGuard<'_, CancellationToken> {
+    signal.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ListenerControl {
@@ -91,9 +91,9 @@ impl ListenerControl {
     /// Closes the open connections of roaming clients, which includes all peers. They may reconnect
     /// at once, with their current certificates.
     pub fn close_roaming_connections(&self) {
-        let mut door = now(&self.roaming);
-        if !door.is_cancelled() {
-            std::mem::take(&mut *door).cancel();
+        let mut drain_token = lock_drain_signal(&self.drain_signal);
+        if !drain_token.is_cancelled() {
+            std::mem::take(&mut *drain_token).cancel();
         }
     }
 
@@ -101,10 +101,10 @@ impl ListenerControl {
     /// not, their open connections are closed and their handshakes rejected, so that they fail over
     /// to other addresses at once.
     pub fn set_serve_roaming_clients(&self, are_served: bool) {
-        let mut door = now(&self.roaming);
-        match (are_served, door.is_cancelled()) {
-            (true, true) => *door = CancellationToken::new(),
-            (false, false) => door.cancel(),
+        let mut drain_token = lock_drain_signal(&self.drain_signal);
+        match (are_served, drain_token.is_cancelled()) {
+            (true, true) => *drain_token = CancellationToken::new(),
+            (false, false) => drain_token.cancel(),
             (true, false) | (false, true) => {}
         }
     }
@@ -124,21 +124,26 @@ pub async fn listen_with_limits(
     addr: SocketAddr,
     audience: Audience,
     identity: &TlsIdentity,
-    room: ListenerLimits,
+    limits: ListenerLimits,
 ) -> Result<TlsListener, ListenError> {
     let configs = Arc::new(ListenerTlsConfigs::new(audience, identity)?);
-    let bind = |source: io::Error| match source.kind() {
+    let bind_error = |source: io::Error| match source.kind() {
         io::ErrorKind::AddrInUse => ListenError::Taken { addr },
         _ => ListenError::Bind { addr, source },
     };
-    let tcp = TcpListener::bind(addr).await.map_err(bind)?;
-    let local_addr = tcp.local_addr().map_err(bind)?;
-    let (configs, current) = watch::channel(configs);
-    let (sender, ready) = mpsc::channel(READY_MAX);
-    let roaming = DrainSignal::default();
-    task::spawn("tls-accept", accept_loop(tcp, current, roaming.clone(), sender, room));
-    let reloader = ListenerControl { audience, configs: Arc::new(configs), roaming };
-    Ok(TlsListener { local_addr, ready, reloader })
+    let tcp = TcpListener::bind(addr).await.map_err(bind_error)?;
+    let local_addr = tcp.local_addr().map_err(bind_error)?;
+
+    let (configs, config_receiver) = watch::channel(configs);
+    let (sender, ready) = mpsc::channel(ACCEPT_QUEUE_MAX);
+    let drain_signal = DrainSignal::default();
+    task::spawn(
+        "tls-accept",
+        accept_loop(tcp, config_receiver, drain_signal.clone(), sender, limits),
+    );
+
+    let control = ListenerControl { audience, configs: Arc::new(configs), drain_signal };
+    Ok(TlsListener { local_addr, ready, control })
 }
 
 impl TlsListener {
@@ -146,10 +151,12 @@ impl TlsListener {
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
+
     /// Returns a handle for replacing the certificate and draining clients.
     pub fn reloader(&self) -> ListenerControl {
-        self.reloader.clone()
+        self.control.clone()
     }
+
     /// Accepts the next connection, for servers other than tonic. Never returns `None` while the
     /// process is running.
     ///
@@ -170,53 +177,57 @@ impl Stream for TlsListener {
 async fn accept_loop(
     tcp: TcpListener,
     configs: watch::Receiver<Arc<ListenerTlsConfigs>>,
-    roaming: DrainSignal,
+    drain_signal: DrainSignal,
     ready: mpsc::Sender<TlsConn>,
-    room: ListenerLimits,
+    limits: ListenerLimits,
 ) {
-    let half_open = HandshakeLimiter::new(room.half_open_per_ip, room.half_open);
-    let hall = AcceptQueue {
-        crowd: FairLimiter::new(room.anonymous_per_ip, room.anonymous),
-        turned_away: Arc::default(),
+    let half_open = HandshakeLimiter::new(limits.half_open_per_ip, limits.half_open);
+    let queue = AcceptQueue {
+        anonymous_limiter: FairLimiter::new(limits.anonymous_per_ip, limits.anonymous),
+        rejected_count: Arc::default(),
         ready,
     };
-    let mut failed = 0_u64;
+
+    let mut failures = 0_u64;
     loop {
         let accepted = tokio::select! {
             // Both arms are cancel-safe: a connection not yet accepted stays in the backlog.
-            () = hall.ready.closed() => return,
+            () = queue.ready.closed() => return,
             accepted = tcp.accept() => accepted,
         };
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) if is_per_connection_error(&error) => continue,
             Err(error) => {
-                failed += 1;
-                if failed.is_power_of_two() {
-                    tracing::warn!(%error, failed, "failed to accept connection; retrying");
+                failures += 1;
+                if failures.is_power_of_two() {
+                    tracing::warn!(%error, failed = failures, "failed to accept connection; retrying");
                 }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
+
         let Some(mut slot) = half_open.admit(peer.ip()) else {
             tracing::debug!(%peer, "rejected connection: too many pending handshakes from this address");
             continue;
         };
+
         // Read the drain signal before the configuration, so that a connection accepted under an
         // outdated configuration is closed by the drain that follows its replacement.
-        let (hall, door) = (hall.clone(), now(&roaming).clone());
+        let queue = queue.clone();
+        let drain_token = lock_drain_signal(&drain_signal).clone();
         let configs = configs.borrow().clone();
         task::spawn("tls-handshake", async move {
             let evicted = slot.evicted.clone();
-            let shaking = handshake(stream, peer, &mut slot, configs, door);
-            let shaken = tokio::select! {
+            let pending_handshake = handshake(stream, peer, &mut slot, configs, drain_token);
+            let result = tokio::select! {
                 // Dropping an unfinished handshake closes its socket, as intended.
                 () = evicted.cancelled() => return,
-                shaken = timeout(HANDSHAKE_TIMEOUT, Box::pin(shaking)) => shaken,
+                result = timeout(HANDSHAKE_TIMEOUT, Box::pin(pending_handshake)) => result,
             };
-            match shaken {
-                Ok(Ok(conn)) => hall.receive(conn, slot).await,
+            match result {
+                Ok(Ok(conn)) => queue.receive(conn, slot).await,
                 Ok(Err(error)) => tracing::debug!(%peer, %error, "handshake failed"),
                 Err(_) => tracing::debug!(%peer, "handshake timed out"),
             }
@@ -227,9 +238,9 @@ async fn accept_loop(
 /// Receives connections that have completed their handshake.
 #[derive(Debug, Clone)]
 struct AcceptQueue {
-    crowd: Arc<FairLimiter>,
+    anonymous_limiter: Arc<FairLimiter>,
     /// Number of connections rejected for lack of a permit.
-    turned_away: Arc<AtomicU64>,
+    rejected_count: Arc<AtomicU64>,
     ready: mpsc::Sender<TlsConn>,
 }
 
@@ -239,7 +250,7 @@ impl AcceptQueue {
     async fn receive(&self, mut conn: TlsConn, slot: HandshakePermit) {
         let ip = conn.info().peer_addr.ip();
         if conn.info().identity == ClientIdentity::Anonymous {
-            let Some(place) = self.crowd.enter(ip) else {
+            let Some(permit) = self.anonymous_limiter.enter(ip) else {
                 self.record_rejected_connection(ip);
                 tokio::select! {
                     // Both branches close the connection.
@@ -248,8 +259,9 @@ impl AcceptQueue {
                 }
                 return;
             };
-            conn.hold(place);
+            conn.hold_permit(permit);
         }
+
         drop(slot);
         // An error means that the server has stopped, and the connection is dropped.
         let _ = self.ready.send(conn).await;
@@ -258,7 +270,7 @@ impl AcceptQueue {
     /// Counts a rejection and logs the 1st, 2nd, 4th, 8th and so on, so that a connection flood
     /// does not flood the log.
     fn record_rejected_connection(&self, ip: IpAddr) {
-        let count = self.turned_away.fetch_add(1, Ordering::Relaxed) + 1;
+        let count = self.rejected_count.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {
             tracing::warn!(%ip, count, "rejected connection: too many connections without a client certificate");
         }
@@ -270,44 +282,47 @@ async fn handshake(
     peer: SocketAddr,
     slot: &mut HandshakePermit,
     configs: Arc<ListenerTlsConfigs>,
-    door: CancellationToken,
+    drain_token: CancellationToken,
 ) -> io::Result<TlsConn> {
     crate::socket::prepare(&stream)?;
-    let mut greeting = pin!(greeting(stream));
-    let start = match timeout(EXPECTED_HANDSHAKE_TIME, greeting.as_mut()).await {
+
+    let mut pending_hello = pin!(read_client_hello(stream));
+    let start = match timeout(EXPECTED_HANDSHAKE_TIME, pending_hello.as_mut()).await {
         Ok(start) => start?,
-        Err(_) if slot.is_crowded() => {
-            let why = "no ClientHello received, and this address has many pending handshakes";
-            return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+        Err(_) if slot.is_ip_saturated() => {
+            let reason = "no ClientHello received, and this address has many pending handshakes";
+            return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
         }
-        Err(_) => greeting.await?,
+        Err(_) => pending_hello.await?,
     };
-    slot.greeted();
+    slot.record_client_hello();
+
     let hello = start.client_hello();
     // Reject before responding to the `ClientHello`. Any later, the client would consider the
     // handshake complete.
-    let is_roaming =
-        configs.is_for_peers() || hello.server_name().is_some_and(|name| ROAMING.contains(&name));
-    if door.is_cancelled() && is_roaming {
+    let is_roaming = configs.is_for_peers()
+        || hello.server_name().is_some_and(|name| ROAMING_SERVER_NAMES.contains(&name));
+    if drain_token.is_cancelled() && is_roaming {
         return Err(io::Error::new(
             io::ErrorKind::ConnectionAborted,
             "the listener is draining; the client must use another coordinator",
         ));
     }
+
     let config = configs.for_name(hello.server_name());
     let mut conn = TlsConn::new(start.into_stream(config).await?, peer)?;
     if is_roaming {
-        conn.abort_on_cancel(door.child_token());
+        conn.abort_on_cancel(drain_token.child_token());
     }
     Ok(conn)
 }
 
 /// Reads the `ClientHello`.
-async fn greeting(mut stream: TcpStream) -> io::Result<StartHandshake<TcpStream>> {
-    let mut first = [0];
-    stream.peek(&mut first).await?;
+async fn read_client_hello(mut stream: TcpStream) -> io::Result<StartHandshake<TcpStream>> {
+    let mut first_byte = [0];
+    stream.peek(&mut first_byte).await?;
     // TLS starts with 0x16. An uppercase letter starts an HTTP method or the h2c preface.
-    if first[0].is_ascii_uppercase() {
+    if first_byte[0].is_ascii_uppercase() {
         return Err(reject_plain_http(&mut stream).await);
     }
     LazyConfigAcceptor::new(Acceptor::default(), stream).await
@@ -317,13 +332,13 @@ async fn greeting(mut stream: TcpStream) -> io::Result<StartHandshake<TcpStream>
 /// discarded.
 async fn reject_plain_http(stream: &mut TcpStream) -> io::Error {
     let mut request = [0; 4_096];
-    let told = async {
+    let respond = async {
         // Unread bytes would turn the close into a TCP reset, and the response would be lost.
-        let _forgotten = stream.read(&mut request).await?;
-        stream.write_all(SPEAK_TLS).await?;
+        let _discarded = stream.read(&mut request).await?;
+        stream.write_all(USE_HTTPS_RESPONSE).await?;
         stream.shutdown().await
     };
-    match told.await {
+    match respond.await {
         Ok(()) => io::Error::new(io::ErrorKind::InvalidData, "plain HTTP on a TLS port"),
         Err(error) => error,
     }

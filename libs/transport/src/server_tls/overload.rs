@@ -29,31 +29,35 @@ const OVERLOAD_MESSAGE: &str = "this coordinator has too many connections; try a
 /// # Cancel safety
 /// Dropping the future closes the connection without a response.
 pub(super) async fn reject_overloaded(conn: TlsConn) {
-    let told = Notify::new();
-    let refuse = service_fn(|request: Request<Incoming>| {
-        told.notify_one();
-        ready(Ok::<_, Infallible>(refusal(&request)))
+    let responded = Notify::new();
+    let service = service_fn(|request: Request<Incoming>| {
+        responded.notify_one();
+        ready(Ok::<_, Infallible>(overload_response(&request)))
     });
     let builder = Builder::new(TokioExecutor::new());
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(conn), refuse));
-    let telling = async {
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(conn), service));
+
+    let serve_and_close = async {
         tokio::select! {
             // Unless it has finished, the connection is polled again below.
             _ = connection.as_mut() => return,
-            () = told.notified() => {}
+            () = responded.notified() => {}
         }
         // Make the client's next request use a new connection, which may get a permit.
         connection.as_mut().graceful_shutdown();
         let _ = connection.await;
     };
-    let _ = timeout(REJECT_TIMEOUT, telling).await;
+    let _ = timeout(REJECT_TIMEOUT, serve_and_close).await;
 }
 
-fn refusal<B>(request: &Request<B>) -> Response<String> {
-    let kind = request.headers().get(CONTENT_TYPE);
-    if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+fn overload_response<B>(request: &Request<B>) -> Response<String> {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    if content_type
+        .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
+    {
         return busy(OVERLOAD_MESSAGE).into_http();
     }
+
     let mut response = Response::new(format!("{OVERLOAD_MESSAGE}\n"));
     *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
     response.headers_mut().insert(RETRY_AFTER, http::HeaderValue::from_static("1"));

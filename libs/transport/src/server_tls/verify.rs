@@ -24,7 +24,7 @@ use crate::{CertRole, CertValidity, provider};
 #[derive(Debug)]
 pub(super) struct RoleVerifier {
     audience: Audience,
-    chain: Arc<dyn ClientCertVerifier>,
+    chain_verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl RoleVerifier {
@@ -36,13 +36,15 @@ impl RoleVerifier {
         for root in roots {
             store.add(root.clone()).map_err(TlsConfigError::Identity)?;
         }
-        let chain = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider())
-            .build()
-            .map_err(TlsConfigError::Roots)?;
-        Ok(Self { audience, chain })
+
+        let chain_verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider())
+                .build()
+                .map_err(TlsConfigError::Roots)?;
+        Ok(Self { audience, chain_verifier })
     }
 
-    fn role_fits(&self, role: &CertRole) -> bool {
+    fn accepts_role(&self, role: &CertRole) -> bool {
         match role {
             CertRole::Agent(_) => self.audience == Audience::UsersAndAgents,
             CertRole::Peer(_) => self.audience == Audience::Peers,
@@ -52,7 +54,7 @@ impl RoleVerifier {
 
 impl ClientCertVerifier for RoleVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain.root_hint_subjects()
+        self.chain_verifier.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -61,7 +63,8 @@ impl ClientCertVerifier for RoleVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = match self.chain.verify_client_cert(end_entity, intermediates, now) {
+        let verified = match self.chain_verifier.verify_client_cert(end_entity, intermediates, now)
+        {
             Err(Error::InvalidCertificate(
                 CertificateError::Expired
                 | CertificateError::ExpiredContext { .. }
@@ -72,14 +75,15 @@ impl ClientCertVerifier for RoleVerifier {
                 // certificate's last valid second.
                 let (_, end) = certificate_validity_period(end_entity)
                     .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))?;
-                self.chain.verify_client_cert(end_entity, intermediates, end)?
+                self.chain_verifier.verify_client_cert(end_entity, intermediates, end)?
             }
-            other => other?,
+            result => result?,
         };
+
         let role = CertRole::of(end_entity).map_err(|error| {
             Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
         })?;
-        if self.role_fits(&role) {
+        if self.accepts_role(&role) {
             Ok(verified)
         } else {
             Err(Error::InvalidCertificate(CertificateError::InvalidPurpose))
@@ -90,22 +94,22 @@ impl ClientCertVerifier for RoleVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, certificate, signed)
+        self.chain_verifier.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, certificate, signed)
+        self.chain_verifier.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
+        self.chain_verifier.supported_verify_schemes()
     }
 }
 
@@ -114,6 +118,6 @@ pub(super) fn certificate_validity_period(
     certificate: &CertificateDer<'_>,
 ) -> Option<(UnixTime, UnixTime)> {
     let validity = CertValidity::of(certificate).ok()?;
-    let at = |ms| UnixTime::since_unix_epoch(Duration::from_millis(ms));
-    Some((at(validity.not_before_ms), at(validity.not_after_ms)))
+    let unix_time = |ms| UnixTime::since_unix_epoch(Duration::from_millis(ms));
+    Some((unix_time(validity.not_before_ms), unix_time(validity.not_after_ms)))
 }

@@ -32,7 +32,8 @@ impl<T: 'static> BlockingTask<T> {
         self.handle.is_finished()
     }
 
-    /// Returns the work's result, or continues its panic in the caller.
+    /// Returns the work's result, or continues its panic in the caller. Not for use under
+    /// `Handle::block_on`, because it never returns once the runtime shuts down.
     pub async fn propagate_panic(self) -> T {
         match self.await.map_err(|error| error.0.try_into_panic()) {
             Ok(value) => value,
