@@ -14,8 +14,8 @@ impl fmt::Debug for v1::SetSecretRequest {
 impl fmt::Debug for v1::RotateAuthorityRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { finish, force, certificates_pem, key_pem } = self;
-        let given = certificates_pem.len() + key_pem.len();
-        write!(f, "RotateAuthorityRequest({finish}, {force}, {given} bytes)")
+        let pem_bytes = certificates_pem.len() + key_pem.len();
+        write!(f, "RotateAuthorityRequest({finish}, {force}, {pem_bytes} bytes)")
     }
 }
 

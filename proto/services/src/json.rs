@@ -89,13 +89,14 @@ impl JsonMethod {
 }
 
 fn serialize<S: serde::Serializer<Error = serde_json::Error>>(
-    kind: MessageDescriptor,
+    descriptor: MessageDescriptor,
     message: &[u8],
     serializer: S,
 ) -> Result<S::Ok, JsonError> {
-    let name = || kind.full_name().to_owned();
-    let dynamic = DynamicMessage::decode(kind.clone(), message)
+    let name = || descriptor.full_name().to_owned();
+    let dynamic = DynamicMessage::decode(descriptor.clone(), message)
         .map_err(|source| JsonError::Message { name: name(), source })?;
+
     let options = SerializeOptions::new()
         .use_proto_field_name(true)
         .stringify_64_bit_integers(false)
@@ -105,11 +106,11 @@ fn serialize<S: serde::Serializer<Error = serde_json::Error>>(
         .map_err(|source| JsonError::Json { name: name(), source })
 }
 
-fn encode(kind: MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, JsonError> {
-    let name = kind.full_name().to_owned();
+fn encode(descriptor: MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, JsonError> {
+    let name = descriptor.full_name().to_owned();
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     let options = DeserializeOptions::new().deny_unknown_fields(true);
-    DynamicMessage::deserialize_with_options(kind, &mut deserializer, &options)
+    DynamicMessage::deserialize_with_options(descriptor, &mut deserializer, &options)
         .map(|dynamic| dynamic.encode_to_vec())
         .map_err(|source| JsonError::Json { name, source })
 }

@@ -8,48 +8,32 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::constraint_error::ConstraintError;
 use crate::price::Price;
 
 /// Maximum number of components in a version.
-const NUMBERS_MAX: usize = 4;
-
-/// An invalid version, architecture, taint, label or price.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{shown}` is not a valid {what}: expected {wanted}")]
-pub struct ConstraintError {
-    what: &'static str,
-    wanted: &'static str,
-    /// The rejected text, escaped and truncated.
-    shown: String,
-}
-
-impl ConstraintError {
-    pub(crate) fn new(what: &'static str, wanted: &'static str, text: &str) -> Self {
-        let shown = crate::escape_invisible(text, 80);
-        Self { what, wanted, shown }
-    }
-}
+const COMPONENTS_MAX: usize = 4;
 
 /// A driver version, CUDA version or compute capability, compared component by component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct VersionNumber {
-    numbers: [u32; NUMBERS_MAX],
+    components: [u32; COMPONENTS_MAX],
     /// Number of components given; the rest are 0.
-    given: usize,
+    len: usize,
 }
 
 impl VersionNumber {
-    fn numbers(&self) -> &[u32] {
-        &self.numbers[..self.given]
+    fn components(&self) -> &[u32] {
+        &self.components[..self.len]
     }
 
     /// Compares only the components that both versions have: 535.183 is not newer than 535, and a
     /// driver for CUDA 12.4 satisfies 12.4.1.
-    fn against(&self, other: &Self) -> Ordering {
-        let mut pairs = self.numbers().iter().zip(other.numbers());
-        let differ = pairs.find(|(one, other)| one != other);
-        differ.map_or(Ordering::Equal, |(one, other)| one.cmp(other))
+    fn cmp_common_prefix(&self, other: &Self) -> Ordering {
+        let mut pairs = self.components().iter().zip(other.components());
+        let first_difference = pairs.find(|(a, b)| a != b);
+        first_difference.map_or(Ordering::Equal, |(a, b)| a.cmp(b))
     }
 }
 
@@ -58,12 +42,15 @@ impl FromStr for VersionNumber {
 
     fn from_str(text: &str) -> Result<Self, ConstraintError> {
         let error = || ConstraintError::new("version", "dot-separated numbers, such as 12.4", text);
-        let mut version = Self { numbers: [0; NUMBERS_MAX], given: 0 };
+        let mut version = Self { components: [0; COMPONENTS_MAX], len: 0 };
         for part in text.trim().split('.') {
-            let is_number = part.bytes().all(|b| b.is_ascii_digit());
-            let place = version.numbers.get_mut(version.given).filter(|_| is_number);
-            *place.ok_or_else(error)? = part.parse().map_err(|_| error())?;
-            version.given += 1;
+            if !part.bytes().all(|b| b.is_ascii_digit()) {
+                return Err(error());
+            }
+
+            let component = version.components.get_mut(version.len).ok_or_else(error)?;
+            *component = part.parse().map_err(|_| error())?;
+            version.len += 1;
         }
         Ok(version)
     }
@@ -85,8 +72,8 @@ impl From<VersionNumber> for String {
 
 impl fmt::Display for VersionNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, number) in self.numbers().iter().enumerate() {
-            match place {
+        for (position, number) in self.components().iter().enumerate() {
+            match position {
                 0 => write!(f, "{number}")?,
                 1 => write!(f, ".{number}")?,
                 // Zero-padded, as in driver versions: 535.183.01.
@@ -114,8 +101,8 @@ impl VersionRange {
     /// version.
     pub fn accepts(&self, version: Option<&VersionNumber>) -> bool {
         let Some(version) = version else { return self.is_any() };
-        self.min.as_ref().is_none_or(|min| version.against(min).is_ge())
-            && self.max.as_ref().is_none_or(|max| version.against(max).is_le())
+        self.min.as_ref().is_none_or(|min| version.cmp_common_prefix(min).is_ge())
+            && self.max.as_ref().is_none_or(|max| version.cmp_common_prefix(max).is_le())
     }
 }
 
@@ -125,18 +112,23 @@ impl FromStr for VersionRange {
     /// Parses `12.4` or `12.4..` (at least), `..9.0` (at most), or `7.0..9.0`.
     fn from_str(text: &str) -> Result<Self, ConstraintError> {
         let (min, max) = text.split_once("..").unwrap_or((text, ""));
-        let end = |text: &str| match text.trim() {
+        let parse_bound = |text: &str| match text.trim() {
             "" => Ok(None),
             text => text.parse().map(Some),
         };
-        let range = Self { min: end(min)?, max: end(max)? };
+        let range = Self { min: parse_bound(min)?, max: parse_bound(max)? };
+
         let is_empty = match (&range.min, &range.max) {
             (None, None) => true,
-            (Some(min), Some(max)) => min.against(max).is_gt(),
+            (Some(min), Some(max)) => min.cmp_common_prefix(max).is_gt(),
             _ => false,
         };
-        let wanted = "a minimum version, such as 12.4, or a range, such as 7.0..9.0";
-        if is_empty { Err(ConstraintError::new("version range", wanted, text)) } else { Ok(range) }
+        let expected = "a minimum version, such as 12.4, or a range, such as 7.0..9.0";
+        if is_empty {
+            Err(ConstraintError::new("version range", expected, text))
+        } else {
+            Ok(range)
+        }
     }
 }
 
@@ -204,7 +196,7 @@ impl fmt::Display for Arch {
 }
 
 /// Returns whether `text` is a valid key or value of a taint or label.
-fn is_word(text: &str) -> bool {
+fn is_valid_key_or_value(text: &str) -> bool {
     (1..=63).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_./".contains(&b))
 }
@@ -237,15 +229,16 @@ impl FromStr for Taint {
     type Err = ConstraintError;
 
     fn from_str(text: &str) -> Result<Self, ConstraintError> {
-        let good = match text.split_once('=') {
-            Some((key, value)) => is_word(key) && is_word(value),
-            None => is_word(text),
+        let is_valid = match text.split_once('=') {
+            Some((key, value)) => is_valid_key_or_value(key) && is_valid_key_or_value(value),
+            None => is_valid_key_or_value(text),
         };
-        let wanted = "KEY or KEY=VALUE, each 1 to 63 letters, digits, '-', '_', '.' and '/'";
-        if good {
+
+        let expected = "KEY or KEY=VALUE, each 1 to 63 letters, digits, '-', '_', '.' and '/'";
+        if is_valid {
             Ok(Self(text.to_owned()))
         } else {
-            Err(ConstraintError::new("taint", wanted, text))
+            Err(ConstraintError::new("taint", expected, text))
         }
     }
 }
@@ -283,13 +276,13 @@ impl FromStr for Label {
 
     fn from_str(text: &str) -> Result<Self, ConstraintError> {
         match text.split_once('=') {
-            Some((key, value)) if is_word(key) && is_word(value) => {
+            Some((key, value)) if is_valid_key_or_value(key) && is_valid_key_or_value(value) => {
                 Price::check_label(key, value)?;
                 Ok(Self { key: key.to_owned(), value: value.to_owned() })
             }
             _ => {
-                let wanted = "KEY=VALUE, each 1 to 63 letters, digits, '-', '_', '.' and '/'";
-                Err(ConstraintError::new("label", wanted, text))
+                let expected = "KEY=VALUE, each 1 to 63 letters, digits, '-', '_', '.' and '/'";
+                Err(ConstraintError::new("label", expected, text))
             }
         }
     }
@@ -300,6 +293,7 @@ impl FromStr for Label {
 pub struct Unmet<'a> {
     /// The kind of version: `driver`, `CUDA` or `compute capability`.
     pub what: &'static str,
+    /// The required versions.
     pub wanted: &'a VersionRange,
     /// The device's version, or `None` if the driver does not report it.
     pub has: Option<&'a VersionNumber>,
@@ -308,7 +302,7 @@ pub struct Unmet<'a> {
 impl fmt::Display for Unmet<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.has {
-            Some(has) => write!(f, "{} {has} (wanted: {})", self.what, self.wanted),
+            Some(actual) => write!(f, "{} {actual} (wanted: {})", self.what, self.wanted),
             None => write!(f, "an unknown {} (wanted: {})", self.what, self.wanted),
         }
     }
@@ -345,31 +339,37 @@ impl Constraints {
 
     /// Iterates over the version requirements that `device` does not meet.
     pub fn unmet<'a>(&'a self, device: &'a DeviceVersions) -> impl Iterator<Item = Unmet<'a>> {
-        let all = [
+        let requirements = [
             ("driver", &self.driver, &device.driver),
             ("CUDA", &self.cuda, &device.cuda),
             ("compute capability", &self.compute_capability, &device.compute_capability),
         ];
-        let all =
-            all.into_iter().map(|(what, wanted, has)| Unmet { what, wanted, has: has.as_ref() });
-        all.filter(|one| !one.wanted.accepts(one.has))
+
+        requirements
+            .into_iter()
+            .map(|(kind, required, actual)| Unmet {
+                what: kind,
+                wanted: required,
+                has: actual.as_ref(),
+            })
+            .filter(|requirement| !requirement.wanted.accepts(requirement.has))
     }
 
     /// Returns whether the worker tolerates `taint`.
     pub fn tolerates(&self, taint: &Taint) -> bool {
-        self.tolerations.iter().any(|one| one.tolerates(taint))
+        self.tolerations.iter().any(|toleration| toleration.tolerates(taint))
     }
 
-    /// Iterates over the required labels that a host lacks, with their acceptable values. `of`
-    /// looks up the host's value for a key.
+    /// Iterates over the required labels that a host lacks, with their acceptable values.
+    /// `host_label` looks up the host's value for a key.
     pub fn missing_labels<'a, 'n>(
         &'a self,
-        of: impl Fn(&str) -> Option<&'n String>,
+        host_label: impl Fn(&str) -> Option<&'n String>,
     ) -> impl Iterator<Item = (&'a String, &'a BTreeSet<String>)> {
-        let has = move |key: &str, values: &BTreeSet<String>| {
-            of(key).is_some_and(|value| values.contains(value))
+        let is_satisfied = move |key: &str, values: &BTreeSet<String>| {
+            host_label(key).is_some_and(|value| values.contains(value))
         };
-        self.labels.iter().filter(move |(key, values)| !has(key, values))
+        self.labels.iter().filter(move |(key, values)| !is_satisfied(key, values))
     }
 }
 

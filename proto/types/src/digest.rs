@@ -14,11 +14,12 @@ pub struct Digest([u8; 32]);
 #[error("a digest must be 64 hexadecimal digits (32 bytes)")]
 pub struct DigestError;
 
-const NO_DIGIT: u8 = u8::MAX;
+const NOT_HEX: u8 = u8::MAX;
 /// Maps each byte to its value as a hexadecimal digit. A branch on letter or digit is
 /// unpredictable, and would make digest parsing a twentieth of a coordinator's startup time.
-const VALUES: [u8; 256] = {
-    let (mut values, mut byte) = ([NO_DIGIT; 256], 0);
+const HEX_VALUES: [u8; 256] = {
+    let mut values = [NOT_HEX; 256];
+    let mut byte = 0;
     while byte < values.len() {
         if let Some(value) = (byte as u8 as char).to_digit(16) {
             values[byte] = value as u8;
@@ -33,27 +34,32 @@ impl Digest {
     pub fn of(data: &[u8]) -> Self {
         Self(*blake3::hash(data).as_bytes())
     }
+
     /// Wraps the bytes of an existing digest.
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
+
     /// Converts a slice of exactly 32 bytes, such as a message field.
     pub fn from_slice(bytes: &[u8]) -> Result<Self, DigestError> {
         bytes.try_into().map(Self).map_err(|_| DigestError)
     }
+
     /// Parses 64 hexadecimal digits.
     pub fn parse(text: &str) -> Result<Self, DigestError> {
         let digits: &[u8; 64] = text.as_bytes().try_into().map_err(|_| DigestError)?;
-        let values = digits.map(|digit| VALUES[usize::from(digit)]);
-        if values.contains(&NO_DIGIT) {
+        let values = digits.map(|digit| HEX_VALUES[usize::from(digit)]);
+        if values.contains(&NOT_HEX) {
             return Err(DigestError);
         }
-        Ok(Self(std::array::from_fn(|at| values[2 * at] << 4 | values[2 * at + 1])))
+        Ok(Self(std::array::from_fn(|i| values[2 * i] << 4 | values[2 * i + 1])))
     }
+
     /// Returns the raw bytes.
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
+
     /// Returns the first twelve hexadecimal digits, for display.
     pub fn short(&self) -> String {
         hex::encode(&self.0[..6])

@@ -1,19 +1,24 @@
 //! Matches GPU model names by whole words.
 
-/// Returns whether the words of `wanted` occur in the device name `name`, in order. Others may lie
+/// Returns whether the words of `pattern` occur in the device name `name`, in order. Others may lie
 /// between them, so that `A100-80GB` matches `NVIDIA A100-SXM4-80GB`.
 ///
-/// A MIG instance is named after its GPU but is only a part of it, so it matches only if `wanted`
+/// A MIG instance is named after its GPU but is only a part of it, so it matches only if `pattern`
 /// has the word `MIG` or the instance's size, such as the `3g` of `3g.40gb`. Its memory does not count,
 /// because `A100-40GB` names a whole GPU.
-pub(crate) fn matches_words(wanted: &str, name: &str) -> bool {
-    let (wanted, name) = (words(wanted), words(name));
-    let mut rest = name.iter();
-    let has_all = wanted.iter().all(|word| rest.any(|own| own == word));
-    let instance = name.iter().position(|word| word == "mig").map(|at| &name[at..]);
-    let names_instance = instance
-        .is_none_or(|own| own.iter().any(|word| !word.ends_with("gb") && wanted.contains(word)));
-    !wanted.is_empty() && has_all && names_instance
+pub(crate) fn matches_words(pattern: &str, name: &str) -> bool {
+    let pattern = words(pattern);
+    let name = words(name);
+
+    let mut remaining = name.iter();
+    let has_all_words = pattern.iter().all(|word| remaining.any(|name_word| name_word == word));
+
+    let instance_words = name.iter().position(|word| word == "mig").map(|index| &name[index..]);
+    let names_instance = instance_words.is_none_or(|words| {
+        words.iter().any(|word| !word.ends_with("gb") && pattern.contains(word))
+    });
+
+    !pattern.is_empty() && has_all_words && names_instance
 }
 
 fn words(text: &str) -> Vec<String> {

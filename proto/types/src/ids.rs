@@ -10,35 +10,36 @@ use serde::{Deserialize, Deserializer, Serialize};
 /// An invalid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{shown}` is not a valid {what}: use 1 to 63 characters from a-z, 0-9, '.', '_' and '-', starting and \
+    "`{input}` is not a valid {kind}: use 1 to 63 characters from a-z, 0-9, '.', '_' and '-', starting and \
      ending with a letter or digit{}",
-    non_ascii_note(.shown)
+    non_ascii_note(.input)
 )]
 pub struct IdError {
-    what: &'static str,
+    kind: &'static str,
     /// The rejected text, escaped and truncated.
-    shown: String,
+    input: String,
 }
 
 impl IdError {
-    pub(crate) fn new(what: &'static str, text: &str) -> Self {
-        let shown = crate::escape_invisible(text, 80);
-        Self { what, shown }
+    pub(crate) fn new(kind: &'static str, text: &str) -> Self {
+        let input = crate::escape_invisible(text, 80);
+        Self { kind, input }
     }
 }
 
 /// Names the first non-ASCII character, which may look like an allowed one.
 fn non_ascii_note(text: &str) -> String {
-    let found = text.chars().find(|c| !c.is_ascii());
-    found.map(|c| format!("; it contains `{c}` (U+{:04X})", u32::from(c))).unwrap_or_default()
+    let non_ascii = text.chars().find(|c| !c.is_ascii());
+    non_ascii.map(|c| format!("; it contains `{c}` (U+{:04X})", u32::from(c))).unwrap_or_default()
 }
 
-fn is_name(text: &str) -> bool {
-    let edge = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+fn is_valid_name(text: &str) -> bool {
+    let is_valid_edge =
+        |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     let bytes = text.as_bytes();
     bytes.len() <= 63
-        && edge(bytes.first())
-        && edge(bytes.last())
+        && is_valid_edge(bytes.first())
+        && is_valid_edge(bytes.last())
         && !text.contains("..")
         && bytes.iter().all(|b| {
             b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-')
@@ -62,7 +63,7 @@ impl<T> Visitor<'_> for NameVisitor<T> {
 }
 
 macro_rules! name {
-    ($(#[$doc:meta])* $name:ident, $what:literal) => {
+    ($(#[$doc:meta])* $name:ident, $kind:literal) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, Hash, Serialize)]
         #[serde(transparent)]
@@ -72,7 +73,7 @@ macro_rules! name {
             /// Validates `text`: it must match `[a-z0-9._-]{1,63}`, begin and end with a letter or
             /// digit, and not contain `..`.
             pub fn new(text: &str) -> Result<Self, IdError> {
-                if is_name(text) { Ok(Self(text.into())) } else { Err(IdError::new($what, text)) }
+                if is_valid_name(text) { Ok(Self(text.into())) } else { Err(IdError::new($kind, text)) }
             }
             /// Returns the name as a string.
             pub fn as_str(&self) -> &str { &self.0 }
@@ -81,10 +82,7 @@ macro_rules! name {
             /// Compares the strings. Keys with a common prefix usually share its allocation, so
             /// pointer equality is checked first.
             fn cmp(&self, other: &Self) -> Ordering {
-                match Arc::ptr_eq(&self.0, &other.0) {
-                    true => Ordering::Equal,
-                    false => self.0.cmp(&other.0),
-                }
+                if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
             }
         }
         impl PartialOrd for $name {
@@ -168,6 +166,7 @@ impl Uid {
     pub fn parse(text: &str) -> Option<Self> {
         ulid::Ulid::from_string(text).ok().map(Self)
     }
+
     /// Returns the ULID's timestamp, in milliseconds since the Unix epoch.
     pub fn timestamp_ms(self) -> u64 {
         self.0.timestamp_ms()

@@ -9,7 +9,7 @@ use crate::Digest;
 /// The registry used when a reference specifies none.
 const REGISTRY_DEFAULT: &str = "docker.io";
 /// The default registry's namespace for single-component names.
-const OFFICIAL: &str = "library/";
+const OFFICIAL_NAMESPACE: &str = "library/";
 const TAG_DEFAULT: &str = "latest";
 /// Maximum length of a name in bytes, excluding its tag.
 const NAME_MAX: usize = 255;
@@ -38,20 +38,20 @@ enum TagOrDigest {
 
 /// An invalid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{shown}` is not a valid image reference: {why}")]
+#[error("`{input}` is not a valid image reference: {reason}")]
 pub struct ImageError {
     /// The rejected text, escaped and truncated.
-    shown: String,
-    why: &'static str,
+    input: String,
+    reason: &'static str,
 }
 
 impl ImageRef {
     /// Parses a possibly abbreviated reference. As in Docker, `python` means
     /// `docker.io/library/python:latest`. If there is a digest, the tag is dropped.
     pub fn parse(text: &str) -> Result<Self, ImageError> {
-        parse(text).map_err(|why| {
-            let shown = crate::escape_invisible(text, 80);
-            ImageError { shown, why }
+        parse(text).map_err(|reason| {
+            let input = crate::escape_invisible(text, 80);
+            ImageError { input, reason }
         })
     }
 
@@ -108,11 +108,15 @@ fn parse(text: &str) -> Result<ImageRef, &'static str> {
         Some((rest, digest)) => (rest, Some(parse_digest(digest)?)),
         None => (text, None),
     };
-    let path = rest.rfind('/').map_or(0, |at| at + 1);
-    let (name, tag) = match rest[path..].split_once(':') {
-        Some((last, tag)) => (&rest[..path + last.len()], parse_tag(tag)?),
+
+    let last_component_start = rest.rfind('/').map_or(0, |slash| slash + 1);
+    let (name, tag) = match rest[last_component_start..].split_once(':') {
+        Some((last_component, tag)) => {
+            (&rest[..last_component_start + last_component.len()], parse_tag(tag)?)
+        }
         None => (rest, TAG_DEFAULT),
     };
+
     let name = full_name(name)?;
     let version = digest.map_or_else(|| TagOrDigest::Tag(tag.to_owned()), TagOrDigest::Digest);
     Ok(ImageRef { name, version })
@@ -125,11 +129,11 @@ fn parse_digest(text: &str) -> Result<Digest, &'static str> {
 }
 
 fn parse_tag(tag: &str) -> Result<&str, &'static str> {
-    let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-    let good = tag.bytes().next().is_some_and(word)
+    let is_word_byte = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
+    let is_valid = tag.bytes().next().is_some_and(is_word_byte)
         && tag.len() <= TAG_MAX
-        && tag.bytes().all(|b| word(b) || b == b'.' || b == b'-');
-    good.then_some(tag).ok_or("a tag must be 1 to 128 letters, digits, `_`, `.` and `-`")
+        && tag.bytes().all(|b| is_word_byte(b) || b == b'.' || b == b'-');
+    is_valid.then_some(tag).ok_or("a tag must be 1 to 128 letters, digits, `_`, `.` and `-`")
 }
 
 fn full_name(name: &str) -> Result<String, &'static str> {
@@ -138,18 +142,24 @@ fn full_name(name: &str) -> Result<String, &'static str> {
     let (registry, path) = match name.split_once('/') {
         Some((first, path)) if is_host(first) => (first, path.to_owned()),
         Some(_) => (REGISTRY_DEFAULT, name.to_owned()),
-        None => (REGISTRY_DEFAULT, format!("{OFFICIAL}{name}")),
+        None => (REGISTRY_DEFAULT, format!("{OFFICIAL_NAMESPACE}{name}")),
     };
+
     if !is_registry(registry) {
         return Err("the part before the first `/` is not a valid registry");
     }
-    if !path.split('/').all(is_part) {
+    if !path.split('/').all(is_path_component) {
         return Err(
             "a name must consist of lowercase letters and digits, separated by `/` or a single `.`, `_` or `-`",
         );
     }
-    let full = format!("{registry}/{path}");
-    if full.len() > NAME_MAX { Err("the name is longer than 255 characters") } else { Ok(full) }
+
+    let qualified = format!("{registry}/{path}");
+    if qualified.len() > NAME_MAX {
+        Err("the name is longer than 255 characters")
+    } else {
+        Ok(qualified)
+    }
 }
 
 /// Returns whether `text` is a host name or address with an optional port.
@@ -158,27 +168,28 @@ fn is_registry(text: &str) -> bool {
         Some((host, port)) => (host, port),
         None => (text, "443"),
     };
-    let label = |part: &str| {
-        let edge = |b: Option<&u8>| b.is_some_and(u8::is_ascii_alphanumeric);
+
+    let is_dns_label = |part: &str| {
+        let is_valid_edge = |b: Option<&u8>| b.is_some_and(u8::is_ascii_alphanumeric);
         let bytes = part.as_bytes();
-        edge(bytes.first())
-            && edge(bytes.last())
+        is_valid_edge(bytes.first())
+            && is_valid_edge(bytes.last())
             && bytes.iter().all(|b| b.is_ascii_alphanumeric() || *b == b'-')
     };
-    host.split('.').all(label)
+    host.split('.').all(is_dns_label)
         && port.bytes().all(|b| b.is_ascii_digit())
         && port.parse::<u16>().is_ok()
 }
 
 /// Returns whether `part` is a valid path component in the registry protocol's grammar.
-fn is_part(part: &str) -> bool {
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+fn is_path_component(part: &str) -> bool {
+    let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let bytes = part.as_bytes();
     let edges = [bytes.first(), bytes.last()];
     let separators = part.split(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit());
-    edges.iter().all(|edge| edge.is_some_and(|b| plain(*b)))
-        && separators.filter(|between| !between.is_empty()).all(|between| {
-            matches!(between, "." | "_" | "__") || between.bytes().all(|b| b == b'-')
+    edges.iter().all(|edge| edge.is_some_and(|b| is_alphanumeric(*b)))
+        && separators.filter(|separator| !separator.is_empty()).all(|separator| {
+            matches!(separator, "." | "_" | "__") || separator.bytes().all(|b| b == b'-')
         })
 }
 

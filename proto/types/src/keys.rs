@@ -10,7 +10,7 @@ use crate::{DeploymentName, IdError, PipelineName, ProjectName, StageName};
 /// An error parsing a key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// The text does not have the key's format.
+    /// The text does not have the key's format. `what` is the kind of key, such as `task`.
     #[error("`{text}` is not a valid {what}; expected a value such as `{example}`")]
     Malformed { text: String, what: &'static str, example: &'static str },
     /// A part of the key is not a valid name.
@@ -36,14 +36,17 @@ impl FromStr for RunName {
     fn from_str(text: &str) -> Result<Self, KeyError> {
         let malformed = || malformed(text, "run name", "digits-42");
         let (pipeline, number) = text.rsplit_once('-').ok_or_else(malformed)?;
-        let plain = number.bytes().all(|b| b.is_ascii_digit()) && !number.starts_with('0');
-        let number = number.parse().ok().filter(|_| plain).ok_or_else(malformed)?;
+        if !number.bytes().all(|b| b.is_ascii_digit()) || number.starts_with('0') {
+            return Err(malformed());
+        }
+
+        let number = number.parse().map_err(|_| malformed())?;
         Ok(Self { pipeline: PipelineName::new(pipeline)?, number })
     }
 }
 
-fn malformed(text: &str, what: &'static str, example: &'static str) -> KeyError {
-    KeyError::Malformed { text: crate::escape_invisible(text, 160), what, example }
+fn malformed(text: &str, kind: &'static str, example: &'static str) -> KeyError {
+    KeyError::Malformed { text: crate::escape_invisible(text, 160), what: kind, example }
 }
 
 /// The entity that a task belongs to.
@@ -87,16 +90,17 @@ impl TaskKey {
     /// Parses a task key in `project`.
     pub fn parse(project: &ProjectName, text: &str) -> Result<Self, KeyError> {
         let malformed = || malformed(text, "task", "digits-42/train[3]");
-        let (head, tail) = text.split_once('/').ok_or_else(malformed)?;
-        let (stage, index) = match tail.strip_suffix(']') {
-            None => (tail, None),
-            Some(open) => {
-                let (stage, index) = open.split_once('[').ok_or_else(malformed)?;
+        let (parent_text, task_text) = text.split_once('/').ok_or_else(malformed)?;
+        let (stage, index) = match task_text.strip_suffix(']') {
+            None => (task_text, None),
+            Some(stage_and_index) => {
+                let (stage, index) = stage_and_index.split_once('[').ok_or_else(malformed)?;
                 (stage, Some(index.parse().map_err(|_| malformed())?))
             }
         };
-        let parent = match head.split_once('@') {
-            None => Parent::Stage { run: head.parse()?, stage: StageName::new(stage)? },
+
+        let parent = match parent_text.split_once('@') {
+            None => Parent::Stage { run: parent_text.parse()?, stage: StageName::new(stage)? },
             Some((deployment, revision)) if stage == "replica" => Parent::Revision {
                 deployment: DeploymentName::new(deployment)?,
                 revision: revision.parse().map_err(|_| malformed())?,

@@ -3,6 +3,7 @@
 //! Invariant: nothing in this crate reads a clock, a file, the network or a source of randomness.
 
 mod codec;
+mod constraint_error;
 mod constraints;
 mod digest;
 mod gpu_model;
@@ -20,9 +21,9 @@ mod status;
 mod units;
 
 pub use codec::{DecodeError, decode, encode, encode_into};
+pub use constraint_error::ConstraintError;
 pub use constraints::{
-    Arch, ConstraintError, Constraints, DeviceVersions, Label, Taint, Unmet, VersionNumber,
-    VersionRange,
+    Arch, Constraints, DeviceVersions, Label, Taint, Unmet, VersionNumber, VersionRange,
 };
 pub use digest::{Digest, DigestError};
 pub use gpu_share::{GpuShare, WHOLE_GPU, mig_profile};

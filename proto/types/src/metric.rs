@@ -45,7 +45,8 @@ impl SetMetric {
     /// Parses a name such as `f1`, `f1_macro`, `macro-f1` or `recall:cat`. Letter case is ignored,
     /// except in the class.
     pub fn parse(name: &str) -> Option<Self> {
-        let (name, class) = name.split_once(':').map_or((name, None), |(n, c)| (n, Some(c.trim())));
+        let (name, class) =
+            name.split_once(':').map_or((name, None), |(name, class)| (name, Some(class.trim())));
         let name = normalized(name);
         let (base, average) = match (split_average(&name), class) {
             ((base, None), Some(class)) if !class.is_empty() => {
@@ -54,6 +55,7 @@ impl SetMetric {
             (_, Some(_)) => return None,
             (split, None) => split,
         };
+
         let or_binary = || average.clone().unwrap_or(Average::Binary);
         Some(match (base, &average) {
             ("f1" | "f1_score", _) => Self::F1(or_binary()),
@@ -118,10 +120,12 @@ impl KnownMetric {
             let lower_is_better = matches!(metric, SetMetric::Ece | SetMetric::Rmse);
             return Some(Self { lower_is_better, is_share: metric.is_share() });
         }
+
         let name = normalized(name.split_once(',').map_or(name, |(name, _)| name));
         if SCORES.contains(&name.as_str()) {
             return Some(Self { lower_is_better: false, is_share: true });
         }
+
         let words: Vec<&str> = name.split(['_', '/', '.']).collect();
         // scikit-learn's `neg_log_loss` is a score, and `no_error` is not an error.
         let is_negated = words.iter().any(|word| matches!(*word, "neg" | "no" | "not" | "without"));

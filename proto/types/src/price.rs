@@ -3,7 +3,7 @@
 
 use std::str::FromStr;
 
-use crate::constraints::ConstraintError;
+use crate::constraint_error::ConstraintError;
 
 /// The node label that gives the price of one GPU for one hour, such as `gpu-hour=2.50EUR`.
 pub const PRICE_LABEL: &str = "gpu-hour";
@@ -36,25 +36,26 @@ impl FromStr for Price {
     type Err = ConstraintError;
 
     fn from_str(text: &str) -> Result<Self, ConstraintError> {
-        let wanted = "an amount and its currency, such as 2.50EUR";
-        read(text).ok_or_else(|| ConstraintError::new("price", wanted, text))
+        let expected = "an amount and its currency, such as 2.50EUR";
+        parse_price(text).ok_or_else(|| ConstraintError::new("price", expected, text))
     }
 }
 
-fn read(text: &str) -> Option<Price> {
+fn parse_price(text: &str) -> Option<Price> {
     let (amount, currency) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
-    let is_word = currency.bytes().all(|byte| byte.is_ascii_alphabetic());
+    let is_alphabetic = currency.bytes().all(|byte| byte.is_ascii_alphabetic());
     // `2` is valid, but `2.` is not.
-    let (whole, part) = amount.split_once('.').unwrap_or((amount, "0"));
+    let (integer, fraction) = amount.split_once('.').unwrap_or((amount, "0"));
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    if !is_word || currency.len() > CURRENCY_MAX || part.len() > DECIMALS_MAX {
+    if !is_alphabetic || currency.len() > CURRENCY_MAX || fraction.len() > DECIMALS_MAX {
         return None;
     }
-    if !is_number(whole) || !is_number(part) {
+    if !is_number(integer) || !is_number(fraction) {
         return None;
     }
-    let part: u64 = format!("{part:0<DECIMALS_MAX$}").parse().ok()?;
-    let micros = whole.parse::<u64>().ok()?.checked_mul(1_000_000)?.checked_add(part)?;
+
+    let fraction: u64 = format!("{fraction:0<DECIMALS_MAX$}").parse().ok()?;
+    let micros = integer.parse::<u64>().ok()?.checked_mul(1_000_000)?.checked_add(fraction)?;
     Some(Price { micros, currency: currency.to_owned() })
 }
 

@@ -36,14 +36,14 @@ pub struct GpuRequest {
 impl GpuRequest {
     /// Returns whether a device with this model name is of an acceptable model. Case is ignored.
     pub fn accepts_model(&self, name: &str) -> bool {
-        let matches = |wanted: &String| match self.whole_words {
-            true if self.mig.is_some()
-                && gpu_model::matches_words(&format!("{wanted} MIG"), name) =>
-            {
-                true
+        let matches = |model: &String| {
+            if !self.whole_words {
+                return name.to_lowercase().contains(&model.to_lowercase());
             }
-            true => gpu_model::matches_words(wanted, name),
-            false => name.to_lowercase().contains(&wanted.to_lowercase()),
+
+            let matches_mig_instance =
+                self.mig.is_some() && gpu_model::matches_words(&format!("{model} MIG"), name);
+            matches_mig_instance || gpu_model::matches_words(model, name)
         };
         self.models.is_empty() || self.models.iter().any(matches)
     }
@@ -51,8 +51,8 @@ impl GpuRequest {
     /// Returns whether a device with this model name is a MIG instance of the requested profile.
     /// Any device is accepted if no profile is requested.
     pub fn accepts_mig_profile(&self, device_model: &str) -> bool {
-        self.mig.as_ref().is_none_or(|wanted| {
-            mig_profile(device_model).is_some_and(|own| own.eq_ignore_ascii_case(wanted))
+        self.mig.as_ref().is_none_or(|requested| {
+            mig_profile(device_model).is_some_and(|profile| profile.eq_ignore_ascii_case(requested))
         })
     }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An error parsing a quantity.
+/// An error parsing a quantity. In each variant, `what` names the quantity, such as `a size`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnitError {
     /// The text is not a number with a known unit.
@@ -72,24 +72,27 @@ fn split_number(text: &str) -> (&str, &str) {
 ///
 /// Returns `None` if it is malformed, `Some(Err(()))` if the result is not an integer, and
 /// `Some(Ok(None))` on overflow.
-fn exact_scaled(number: &str, scale: u128) -> Option<Result<Option<u64>, ()>> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() && fraction.is_empty() || number.ends_with('.') || number.starts_with('.') {
+fn parse_scaled_decimal(number: &str, scale: u128) -> Option<Result<Option<u64>, ()>> {
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if integer.is_empty() && fraction.is_empty() || number.ends_with('.') || number.starts_with('.')
+    {
         return None;
     }
-    if !whole.bytes().chain(fraction.bytes()).all(|b| b.is_ascii_digit()) || fraction.len() > 18 {
+    if !integer.bytes().chain(fraction.bytes()).all(|b| b.is_ascii_digit()) || fraction.len() > 18 {
         return None;
     }
-    let Ok(whole) = whole.parse::<u128>() else { return Some(Ok(None)) };
+
+    let Ok(integer) = integer.parse::<u128>() else { return Some(Ok(None)) };
     let denominator = 10u128.pow(fraction.len() as u32);
     let fraction = if fraction.is_empty() { 0 } else { fraction.parse::<u128>().ok()? };
-    let Some(numerator) = whole
+    let Some(numerator) = integer
         .checked_mul(denominator)
         .and_then(|n| n.checked_add(fraction))
         .and_then(|n| n.checked_mul(scale))
     else {
         return Some(Ok(None));
     };
+
     if numerator % denominator != 0 {
         return Some(Err(()));
     }
@@ -99,9 +102,13 @@ fn exact_scaled(number: &str, scale: u128) -> Option<Result<Option<u64>, ()>> {
 impl ByteSize {
     /// Parses `32GB` (10^9), `32GiB` (2^30), `512MB`, `1.5TiB` or a plain count of bytes.
     pub fn parse(text: &str) -> Result<Self, UnitError> {
-        const WHAT: &str = "a size";
-        let malformed =
-            || UnitError::Malformed { text: text.into(), what: WHAT, example: "32GB or 512MiB" };
+        const QUANTITY: &str = "a size";
+        let malformed = || UnitError::Malformed {
+            text: text.into(),
+            what: QUANTITY,
+            example: "32GB or 512MiB",
+        };
+
         let (number, unit) = split_number(text.trim());
         let scale: u128 = match unit.trim().to_ascii_lowercase().as_str() {
             "" | "b" => 1,
@@ -115,19 +122,24 @@ impl ByteSize {
             "tib" | "ti" => 1 << 40,
             _ => return Err(malformed()),
         };
-        match exact_scaled(number, scale).ok_or_else(malformed)? {
+
+        match parse_scaled_decimal(number, scale).ok_or_else(malformed)? {
             Ok(Some(bytes)) => Ok(Self(bytes)),
-            Ok(None) => Err(UnitError::TooLarge { text: text.into(), what: WHAT }),
+            Ok(None) => Err(UnitError::TooLarge { text: text.into(), what: QUANTITY }),
             Err(()) => Err(malformed()),
         }
     }
 }
 
-fn parse_milli(text: &str, what: &'static str, example: &'static str) -> Result<u64, UnitError> {
-    match exact_scaled(text.trim(), 1000) {
-        None => Err(UnitError::Malformed { text: text.into(), what, example }),
-        Some(Err(())) => Err(UnitError::TooFine { text: text.into(), what }),
-        Some(Ok(None)) => Err(UnitError::TooLarge { text: text.into(), what }),
+fn parse_milli(
+    text: &str,
+    quantity: &'static str,
+    example: &'static str,
+) -> Result<u64, UnitError> {
+    match parse_scaled_decimal(text.trim(), 1000) {
+        None => Err(UnitError::Malformed { text: text.into(), what: quantity, example }),
+        Some(Err(())) => Err(UnitError::TooFine { text: text.into(), what: quantity }),
+        Some(Ok(None)) => Err(UnitError::TooLarge { text: text.into(), what: quantity }),
         Some(Ok(Some(milli))) => Ok(milli),
     }
 }
@@ -150,14 +162,16 @@ impl DurationMs {
     /// Parses a duration such as `1h30m`, `90s`, `250ms` or `2d`. A number without a unit is
     /// rejected.
     pub fn parse(text: &str) -> Result<Self, UnitError> {
-        const WHAT: &str = "a duration";
+        const QUANTITY: &str = "a duration";
         let malformed =
-            || UnitError::Malformed { text: text.into(), what: WHAT, example: "1h30m or 90s" };
-        let too_large = || UnitError::TooLarge { text: text.into(), what: WHAT };
+            || UnitError::Malformed { text: text.into(), what: QUANTITY, example: "1h30m or 90s" };
+        let too_large = || UnitError::TooLarge { text: text.into(), what: QUANTITY };
+
         let mut rest = text.trim();
         if rest.is_empty() {
             return Err(malformed());
         }
+
         let mut total: u64 = 0;
         while !rest.is_empty() {
             let (number, tail) = split_number(rest);
@@ -171,7 +185,8 @@ impl DurationMs {
                 "d" => 86_400_000,
                 _ => return Err(malformed()),
             };
-            let part = match exact_scaled(number, scale).ok_or_else(malformed)? {
+
+            let part = match parse_scaled_decimal(number, scale).ok_or_else(malformed)? {
                 Ok(Some(ms)) => ms,
                 Ok(None) => return Err(too_large()),
                 Err(()) => return Err(malformed()),
@@ -199,7 +214,7 @@ impl fmt::Display for ByteSize {
                 let tenths = (u128::from(self.0) * 10 / u128::from(size)) as u64;
                 return match tenths % 10 {
                     0 => write!(f, "{} {name}", tenths / 10),
-                    rest => write!(f, "{}.{rest} {name}", tenths / 10),
+                    remainder => write!(f, "{}.{remainder} {name}", tenths / 10),
                 };
             }
         }
@@ -210,8 +225,8 @@ impl fmt::Display for ByteSize {
 fn fmt_milli(value: u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match value % 1000 {
         0 => write!(f, "{}", value / 1000),
-        rest => {
-            let fraction = format!("{rest:03}");
+        remainder => {
+            let fraction = format!("{remainder:03}");
             write!(f, "{}.{}", value / 1000, fraction.trim_end_matches('0'))
         }
     }
@@ -235,16 +250,19 @@ impl fmt::Display for DurationMs {
         if ms < 1_000 {
             return write!(f, "{ms}ms");
         }
-        let (d, h, m, s) =
-            (ms / 86_400_000, ms / 3_600_000 % 24, ms / 60_000 % 60, ms / 1_000 % 60);
-        match (d, h, m) {
+
+        let days = ms / 86_400_000;
+        let hours = ms / 3_600_000 % 24;
+        let minutes = ms / 60_000 % 60;
+        let seconds = ms / 1_000 % 60;
+        match (days, hours, minutes) {
             (0, 0, 0) if ms < 10_000 && ms % 1_000 >= 100 => {
-                write!(f, "{}.{}s", s, ms % 1_000 / 100)
+                write!(f, "{}.{}s", seconds, ms % 1_000 / 100)
             }
-            (0, 0, 0) => write!(f, "{s}s"),
-            (0, 0, _) => write!(f, "{m}m{s:02}s"),
-            (0, _, _) => write!(f, "{h}h{m:02}m"),
-            _ => write!(f, "{d}d{h:02}h"),
+            (0, 0, 0) => write!(f, "{seconds}s"),
+            (0, 0, _) => write!(f, "{minutes}m{seconds:02}s"),
+            (0, _, _) => write!(f, "{hours}h{minutes:02}m"),
+            _ => write!(f, "{days}d{hours:02}h"),
         }
     }
 }
