@@ -6,39 +6,39 @@
 /// A bug that can be planted in consensus, in the state machine or in the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
-    /// What is written to the log counts as durable before it is synced.
+    /// A WAL write is acknowledged as durable without an fsync.
     AckBeforeSync,
-    /// Who takes itself for the leader answers reads without asking a majority.
+    /// A peer that believes it is the leader serves reads without confirmation from a majority.
     StaleRead,
-    /// An entry that replaces another at the start leaves what followed that one.
+    /// During WAL replay, an entry that overwrites another does not truncate the entries after it.
     SuffixKept,
-    /// A snapshot is named in the log before it is said there that its entries are committed.
+    /// The WAL records a snapshot before the commit index that covers it.
     SnapshotBeyondLog,
-    /// A directory is taken on in a generation that is over.
+    /// A peer starts with a configured generation that is lower than its data directory's.
     GenerationForgotten,
-    /// An attempt in whose place another is put gets no tombstone, should its node come back.
+    /// An abandoned attempt gets no tombstone, so it is not stopped when its node reconnects.
     LostFence,
-    /// A device that is held is given away again.
+    /// A device that is already allocated is allocated again.
     DoublePlacement,
-    /// The state's clock follows a wall clock that is put back.
+    /// The state's clock moves backwards when the wall clock does.
     TimeGoesBack,
-    /// An attempt that was cancelled counts as failed, and is tried again.
+    /// A cancelled attempt counts as failed, and is retried.
     CancelForgotten,
-    /// The archive takes a run that went on meanwhile.
+    /// A run is archived although it has pending work, or has changed since it was copied.
     ArchiveDropsLive,
     /// An idempotency key is forgotten while it is still accepted.
     KeyForgotten,
-    /// `apply` does something new as soon as the program is new.
+    /// A new binary changes the behaviour of `apply` without waiting for a new state version.
     UngatedChange,
-    /// A worker that runs when a tombstone names it runs on.
+    /// The agent does not stop a running worker when it receives its tombstone.
     TombstoneIgnored,
     /// A deploy stage after a gate serves the model that the alias points to when it starts.
     AliasResolvedLate,
-    /// The alias stays on a release that stopped short of production.
+    /// The alias stays on a release that failed to reach production.
     FailedReleaseStaysChampion,
-    /// No run counts as older than another.
+    /// Releases are not ordered, so an older run can replace a newer run's release.
     OlderReleaseWins,
-    /// A rollback does not keep out other weights from the same sources.
+    /// A rollback blocks only the same weights, not others built from the same sources.
     RollbackByWeightsOnly,
     /// A release that waits for a person is never superseded.
     WaitingReleaseBlocks,

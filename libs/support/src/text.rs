@@ -6,6 +6,7 @@ pub fn shortened(text: &str, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text.to_owned();
     }
+
     let mut end = bytes_max;
     while !text.is_char_boundary(end) {
         end -= 1;

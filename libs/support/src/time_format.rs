@@ -3,14 +3,14 @@
 use runyard_types::TimestampMs;
 
 /// Formats a timestamp as RFC 3339 in UTC, to the second.
-pub fn instant(at: TimestampMs) -> String {
+pub fn instant(timestamp: TimestampMs) -> String {
     // humantime prints no year past 9999.
-    let at = std::time::Duration::from_millis(at.0.min(253_402_300_799_000));
-    humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + at).to_string()
+    let since_epoch = std::time::Duration::from_millis(timestamp.0.min(253_402_300_799_000));
+    humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since_epoch).to_string()
 }
 
 /// Formats a timestamp in UTC to the minute, as shown in tables: `2026-12-25 02:00Z`.
-pub fn minute(at: TimestampMs) -> String {
-    let text = instant(at);
-    text.get(..16).map_or(text.clone(), |minute| format!("{}Z", minute.replace('T', " ")))
+pub fn minute(timestamp: TimestampMs) -> String {
+    let text = instant(timestamp);
+    text.get(..16).map_or(text.clone(), |prefix| format!("{}Z", prefix.replace('T', " ")))
 }
