@@ -16,10 +16,11 @@ fn main() {
             |user: usize| runs.iter().map(|(parts, _)| parts[user]).sum::<f64>() / SEEDS as f64;
         let parts: Vec<f64> = (0..case.due.len()).map(mean).collect();
         let errors = runs.iter().flat_map(|(parts, _)| parts.iter().zip(case.due));
-        let worst = errors.map(|(part, due)| (part - due).abs()).fold(0.0, f64::max);
+        let worst_error = errors.map(|(part, due)| (part - due).abs()).fold(0.0, f64::max);
         let allocated = runs.iter().map(|(_, allocated)| allocated).sum::<f64>() / SEEDS as f64;
+
         println!(
-            "{:<36} mean {parts:.1?} %   worst error {worst:.1} points   allocated {allocated:.0} %",
+            "{:<36} mean {parts:.1?} %   worst error {worst_error:.1} points   allocated {allocated:.0} %",
             case.name
         );
     }

@@ -22,18 +22,18 @@ const COLD_MAX: Duration = Duration::from_millis(200);
 const RUNS: usize = 15;
 
 fn main() {
-    beside_limit("full, 24 shapes", &cluster(0), &queue(24), STEADY_MAX);
-    beside_limit("steady, one shape", &cluster(8), &queue(1), STEADY_MAX);
-    beside_limit("steady, 24 shapes", &cluster(8), &queue(24), STEADY_MAX);
-    beside_limit("cold, one shape", &cluster(NODES), &queue(1), COLD_MAX);
-    beside_limit("cold, 24 shapes", &cluster(NODES), &queue(24), COLD_MAX);
+    measure("full, 24 shapes", &cluster(0), &queue(24), STEADY_MAX);
+    measure("steady, one shape", &cluster(8), &queue(1), STEADY_MAX);
+    measure("steady, 24 shapes", &cluster(8), &queue(24), STEADY_MAX);
+    measure("cold, one shape", &cluster(NODES), &queue(1), COLD_MAX);
+    measure("cold, 24 shapes", &cluster(NODES), &queue(24), COLD_MAX);
 
     // Worst case for grouping demands into classes: every task has a different shape.
-    beside_limit("steady, 10,000 shapes", &cluster(8), &queue(TASKS), COLD_MAX);
-    beside_limit("cold, 10,000 shapes", &cluster(NODES), &queue(TASKS), COLD_MAX);
+    measure("steady, 10,000 shapes", &cluster(8), &queue(TASKS), COLD_MAX);
+    measure("cold, 10,000 shapes", &cluster(NODES), &queue(TASKS), COLD_MAX);
 }
 
-fn beside_limit(what: &str, cluster: &ClusterSnapshot, queue: &[Demand], limit: Duration) {
+fn measure(name: &str, cluster: &ClusterSnapshot, queue: &[Demand], limit: Duration) {
     let options = PassOptions { reasons: false, listed_max: 1_024, ..PassOptions::default() };
     let mut placed = 0;
     let times = (0..RUNS).map(|_| {
@@ -43,36 +43,46 @@ fn beside_limit(what: &str, cluster: &ClusterSnapshot, queue: &[Demand], limit: 
     });
     let mut times: Vec<Duration> = times.collect();
     times.sort();
+
     let (min, median) = (times[0], times[RUNS / 2]);
     println!(
-        "{what:<22} median {median:>9.2?}   min {min:>9.2?}   limit {limit:?}   {placed} placed"
+        "{name:<22} median {median:>9.2?}   min {min:>9.2?}   limit {limit:?}   {placed} placed"
     );
 }
 
-/// Builds a fleet of two GPU models in which all but `empty` nodes have every GPU nearly full.
-fn cluster(empty: usize) -> ClusterSnapshot {
-    let nodes = (0..NODES).map(|n| {
-        let (count, model, memory) = match n % 2 {
+/// Builds a fleet of two GPU models in which all but `empty_nodes` nodes have every GPU nearly full.
+fn cluster(empty_nodes: usize) -> ClusterSnapshot {
+    let nodes = (0..NODES).map(|node_index| {
+        let (count, model, memory) = match node_index % 2 {
             0 => (8, "NVIDIA H100 80GB HBM3", 80),
             _ => (4, "NVIDIA A100-SXM4-40GB", 40),
         };
-        let devices = (0..count).map(|d| {
-            let held = [500, 410 + (n * 7 + d * 13) as u32 % 90].into_iter().filter(|_| n >= empty);
-            let share = |thousandths| DeviceShare { holder: format!("old-{n}/a.1:0"), thousandths };
+        let devices = (0..count).map(|device_index| {
+            let held = if node_index < empty_nodes {
+                Vec::new()
+            } else {
+                vec![500, 410 + (node_index * 7 + device_index * 13) as u32 % 90]
+            };
+            let share = |thousandths| DeviceShare {
+                holder: format!("old-{node_index}/a.1:0"),
+                thousandths,
+            };
             Device {
-                uuid: format!("GPU-{n:04}-{d}"),
+                uuid: format!("GPU-{node_index:04}-{device_index}"),
                 model: model.into(),
                 memory: ByteSize(memory << 30),
-                shares: held.map(share).collect(),
+                shares: held.into_iter().map(share).collect(),
                 ..Device::default()
             }
         });
+
         let (cpu, memory) = (CpuMilli(64_000), ByteSize(512 << 30));
         let node = Node { cpu, memory, devices: devices.collect(), ..Node::default() };
-        (NodeName::new(&format!("node-{n:04}")).expect("a valid name"), node)
+        (NodeName::new(&format!("node-{node_index:04}")).expect("a valid name"), node)
     });
+
     let running = (0..100).map(|shape| RunningWorkers { resources: resources(shape), count: 120 });
-    let running = running.filter(|_| empty < NODES).collect();
+    let running = if empty_nodes < NODES { running.collect() } else { Vec::new() };
     ClusterSnapshot { nodes: nodes.collect(), running, ..ClusterSnapshot::default() }
 }
 
@@ -95,9 +105,10 @@ fn resources(shape: usize) -> Resources {
 
 fn queue(shapes: usize) -> Vec<Demand> {
     let project = ProjectName::default_project();
-    let demand = |t: usize| {
-        let key = TaskKey::parse(&project, &format!("sweep-1/train[{t}]")).expect("a valid key");
-        Demand { since_ms: t as u64, ..Demand::new(key, resources(t % shapes)) }
+    let demand = |task_index: usize| {
+        let key =
+            TaskKey::parse(&project, &format!("sweep-1/train[{task_index}]")).expect("a valid key");
+        Demand { since_ms: task_index as u64, ..Demand::new(key, resources(task_index % shapes)) }
     };
     (0..TASKS).map(demand).collect()
 }

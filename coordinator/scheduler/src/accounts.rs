@@ -38,10 +38,10 @@ pub(crate) enum FairRank {
 pub(crate) struct UserState<'a> {
     name: &'a str,
     /// The position in the order of project and user names, which breaks ties.
-    pub(crate) by_name: usize,
+    pub(crate) name_order: usize,
     pub(crate) project: usize,
     pub(crate) shares: [ResourceShare; 2],
-    served: [LastServed; 2],
+    last_served: [LastServed; 2],
 }
 
 #[derive(Clone)]
@@ -70,7 +70,7 @@ pub(crate) struct FairAccounts<'a> {
     /// By queue index.
     pub(crate) charges: Vec<DemandCharge>,
     /// The index of each user. The key starts with a hash, which spares most comparisons of names.
-    numbers: BTreeMap<(u64, &'a ProjectName, &'a str), usize>,
+    user_indexes: BTreeMap<(u64, &'a ProjectName, &'a str), usize>,
     horizon_ms: [u64; 2],
     is_anyone_below_share: bool,
     now_ms: u64,
@@ -78,31 +78,38 @@ pub(crate) struct FairAccounts<'a> {
 
 impl<'a> FairAccounts<'a> {
     pub(crate) fn new(cluster: &'a ClusterSnapshot, queue: &'a [Demand], now_ms: u64) -> Self {
-        let mut all = Self {
+        let mut accounts = Self {
             users: Vec::new(),
             projects: Vec::new(),
             charges: Vec::with_capacity(queue.len()),
-            numbers: BTreeMap::new(),
+            user_indexes: BTreeMap::new(),
             horizon_ms: [1; 2],
             is_anyone_below_share: false,
             now_ms,
         };
+
         let mut projects = BTreeMap::new();
         for ((project, name), AccountUsage { gpu, cpu }) in &cluster.sharing.usage {
-            let user = all.enter(cluster, &mut projects, project, name);
-            for (share, used) in all.users[user].shares.iter_mut().zip([gpu, cpu]) {
+            let user = accounts.find_or_add_user(cluster, &mut projects, project, name);
+            for (share, used) in accounts.users[user].shares.iter_mut().zip([gpu, cpu]) {
                 (share.held, share.recent_ms) = (used.held, used.recent_ms);
             }
         }
+
         for demand in queue {
-            let user = all.enter(cluster, &mut projects, &demand.key.project, &demand.owner);
+            let user = accounts.find_or_add_user(
+                cluster,
+                &mut projects,
+                &demand.key.project,
+                &demand.owner,
+            );
             let (resource, amount) = match demand.resources.gpu.count {
                 0 => (CPU, demand.resources.cpu.get().saturating_mul(demand.gang() as u64).max(1)),
                 _ => (GPU, demand.gpu_thousandths()),
             };
-            let waiting = &mut all.users[user].shares[resource].waiting;
+            let waiting = &mut accounts.users[user].shares[resource].waiting;
             *waiting = waiting.saturating_add(amount);
-            all.charges.push(DemandCharge {
+            accounts.charges.push(DemandCharge {
                 user,
                 resource,
                 amount,
@@ -110,31 +117,35 @@ impl<'a> FairAccounts<'a> {
                 is_trial: demand.is_trial,
             });
         }
-        for (by_name, user) in all.by_name().into_iter().enumerate() {
-            all.users[user].by_name = by_name;
+
+        for (name_order, user) in accounts.users_by_name().into_iter().enumerate() {
+            accounts.users[user].name_order = name_order;
         }
-        for ((project, name), served) in &cluster.sharing.memory.served {
-            if let Some(user) = all.number(project, name) {
-                let ended =
-                    |last| if last == LastServed::Still { LastServed::At(now_ms) } else { last };
-                all.users[user].served = served.map(ended);
+
+        for ((project, name), last_served) in &cluster.sharing.memory.last_served {
+            if let Some(user) = accounts.user_index(project, name) {
+                let end_if_ongoing =
+                    |last| if last == LastServed::Ongoing { LastServed::At(now_ms) } else { last };
+                accounts.users[user].last_served = last_served.map(end_if_ongoing);
             }
         }
+
         for (resource, free) in free_capacity(cluster).into_iter().enumerate() {
-            all.entitle(cluster, resource, free);
+            accounts.compute_entitlements(cluster, resource, free);
         }
-        all.is_anyone_below_share = (0..all.users.len()).any(|user| all.is_below_share(user));
-        all
+        accounts.is_anyone_below_share =
+            (0..accounts.users.len()).any(|user| accounts.is_below_share(user));
+        accounts
     }
 
-    fn enter(
+    fn find_or_add_user(
         &mut self,
         cluster: &ClusterSnapshot,
         projects: &mut BTreeMap<&'a ProjectName, usize>,
         project: &'a ProjectName,
         name: &'a str,
     ) -> usize {
-        *self.numbers.entry(account_key(project, name)).or_insert_with(|| {
+        *self.user_indexes.entry(account_key(project, name)).or_insert_with(|| {
             let project = *projects.entry(project).or_insert_with(|| {
                 let weight =
                     cluster.sharing.weights.get(project).map_or(1, |&weight| weight.max(1));
@@ -145,51 +156,59 @@ impl<'a> FairAccounts<'a> {
                 });
                 self.projects.len() - 1
             });
-            let (shares, served) = Default::default();
-            self.users.push(UserState { name, by_name: 0, project, shares, served });
+            let (shares, last_served) = Default::default();
+            self.users.push(UserState { name, name_order: 0, project, shares, last_served });
             self.users.len() - 1
         })
     }
 
     /// Divides the held and the `free` amount of a resource between the projects and their users.
-    fn entitle(&mut self, cluster: &ClusterSnapshot, resource: usize, free: u64) {
+    fn compute_entitlements(&mut self, cluster: &ClusterSnapshot, resource: usize, free: u64) {
         let mut members = vec![Vec::new(); self.projects.len()];
         let (mut capacity, mut history_ms) = (free, 0_u64);
-        for (number, user) in self.users.iter().enumerate() {
-            let (own, sum) =
-                (user.shares[resource], &mut self.projects[user.project].shares[resource]);
-            sum.held = sum.held.saturating_add(own.held);
-            sum.waiting = sum.waiting.saturating_add(own.waiting);
-            sum.recent_ms = sum.recent_ms.saturating_add(own.recent_ms);
-            capacity = capacity.saturating_add(own.held);
-            history_ms = history_ms.saturating_add(own.recent_ms);
-            members[user.project].push(number);
+        for (index, user) in self.users.iter().enumerate() {
+            let user_share = user.shares[resource];
+            let project_share = &mut self.projects[user.project].shares[resource];
+            project_share.held = project_share.held.saturating_add(user_share.held);
+            project_share.waiting = project_share.waiting.saturating_add(user_share.waiting);
+            project_share.recent_ms = project_share.recent_ms.saturating_add(user_share.recent_ms);
+            capacity = capacity.saturating_add(user_share.held);
+            history_ms = history_ms.saturating_add(user_share.recent_ms);
+            members[user.project].push(index);
         }
+
         let busy_ms = history_ms.saturating_mul(1_000) / capacity.max(1);
         self.horizon_ms[resource] = (busy_ms / HORIZONS_IN_HISTORY).clamp(1, HORIZON_MAX_MS);
-        let wanted = |share: ResourceShare| share.held.saturating_add(share.waiting);
+
+        let claimed = |share: ResourceShare| share.held.saturating_add(share.waiting);
         let claims = self.projects.iter().map(|project| {
-            let quota = cluster.gpu_quotas.get(project.name).filter(|_| resource == GPU);
-            let most = quota.map_or(u64::MAX, |quota| quota.most);
-            (wanted(project.shares[resource]).min(most), project.weight)
+            let limit = match cluster.gpu_quotas.get(project.name) {
+                Some(quota) if resource == GPU => quota.most,
+                _ => u64::MAX,
+            };
+            (claimed(project.shares[resource]).min(limit), project.weight)
         });
         let parts = divide(capacity, &claims.collect::<Vec<_>>());
+
         for (users, part) in members.into_iter().zip(parts) {
-            let claims = users.iter().map(|&user| (wanted(self.users[user].shares[resource]), 1));
+            let claims = users.iter().map(|&user| (claimed(self.users[user].shares[resource]), 1));
             for (&user, part) in users.iter().zip(divide(part, &claims.collect::<Vec<_>>())) {
                 self.users[user].shares[resource].entitled = part;
             }
         }
     }
 
-    pub(crate) fn number(&self, project: &ProjectName, user: &str) -> Option<usize> {
-        self.numbers.get(&account_key(project, user)).copied()
+    pub(crate) fn user_index(&self, project: &ProjectName, user: &str) -> Option<usize> {
+        self.user_indexes.get(&account_key(project, user)).copied()
     }
 
     /// Returns the users' indexes in the order of project and user names.
-    fn by_name(&self) -> Vec<usize> {
-        let mut users: Vec<_> =
-            self.numbers.iter().map(|(&(_, project, name), &user)| (project, name, user)).collect();
+    fn users_by_name(&self) -> Vec<usize> {
+        let mut users: Vec<_> = self
+            .user_indexes
+            .iter()
+            .map(|(&(_, project, name), &user)| (project, name, user))
+            .collect();
         users.sort_unstable();
         users.into_iter().map(|(.., user)| user).collect()
     }
@@ -223,13 +242,14 @@ impl<'a> FairAccounts<'a> {
     pub(crate) fn rank(&self, demand: usize) -> FairRank {
         let DemandCharge { user, resource, amount, since_ms, is_trial } = self.charges[demand];
         let ResourceShare { held, entitled, .. } = self.users[user].shares[resource];
-        let is_newcomer = || match self.users[user].served[resource] {
+        let is_newcomer = || match self.users[user].last_served[resource] {
             LastServed::At(ms) => {
                 since_ms.saturating_sub(ms) >= ABSENCE_MS
                     || self.now_ms.saturating_sub(ms) >= DEBT_MAX_MS
             }
-            LastServed::LongAgo | LastServed::Still => true,
+            LastServed::LongAgo | LastServed::Ongoing => true,
         };
+
         if held == 0 && (amount <= entitled || is_newcomer())
             || held.saturating_add(amount) <= entitled / 2
         {
@@ -245,12 +265,13 @@ impl<'a> FairAccounts<'a> {
         }
     }
 
-    /// Returns the thousandths down to which a user's trials are preempted, and up to which the user
-    /// preempts the trials of others. A share above one GPU is rounded down, because otherwise no
-    /// whole GPU could move between users whose shares are fractions.
+    /// Returns the thousandths down to which a user's trials are preempted, and up to which the
+    /// user preempts the trials of others. A share above one GPU is rounded down, because otherwise
+    /// no whole GPU could move between users whose shares are fractions.
     pub(crate) fn guaranteed_gpus(&self, user: usize) -> u64 {
-        let (entitled, whole) = (self.users[user].shares[GPU].entitled, u64::from(WHOLE_GPU));
-        if entitled < whole { entitled } else { entitled / whole * whole }
+        let entitled = self.users[user].shares[GPU].entitled;
+        let one_gpu = u64::from(WHOLE_GPU);
+        if entitled < one_gpu { entitled } else { entitled / one_gpu * one_gpu }
     }
 
     pub(crate) fn is_below_share(&self, user: usize) -> bool {
@@ -258,18 +279,19 @@ impl<'a> FairAccounts<'a> {
     }
 
     /// Returns when the accounts last held something, for the next pass.
-    pub(crate) fn served(&self) -> BTreeMap<Account, [LastServed; 2]> {
+    pub(crate) fn last_served(&self) -> BTreeMap<Account, [LastServed; 2]> {
         let users = self.users.iter().filter_map(|user| {
-            let last =
-                [GPU, CPU].map(|resource| match (user.shares[resource], user.served[resource]) {
-                    (share, _) if share.held > 0 => LastServed::Still,
+            let last = [GPU, CPU].map(|resource| {
+                match (user.shares[resource], user.last_served[resource]) {
+                    (share, _) if share.held > 0 => LastServed::Ongoing,
                     (share, LastServed::At(ms))
                         if share.waiting > 0 || self.now_ms.saturating_sub(ms) < ABSENCE_MS =>
                     {
                         LastServed::At(ms)
                     }
                     _ => LastServed::LongAgo,
-                });
+                }
+            });
             let account = || (self.projects[user.project].name.clone(), user.name.to_owned());
             (last != [LastServed::LongAgo; 2]).then(|| (account(), last))
         });
@@ -280,30 +302,29 @@ impl<'a> FairAccounts<'a> {
 /// Returns the share and the use of each user who has used the fleet recently or has a demand in
 /// `queue`, ordered by project and user.
 pub fn shares(cluster: &ClusterSnapshot, queue: &[Demand]) -> Vec<AccountShare> {
-    let all = FairAccounts::new(cluster, queue, 0);
+    let accounts = FairAccounts::new(cluster, queue, 0);
     let row = |&user: &usize| {
-        let UserState { name, project, shares: [gpu, cpu], .. } = all.users[user];
-        let ProjectState { name: project, weight, .. } = all.projects[project];
+        let UserState { name, project, shares: [gpu, cpu], .. } = accounts.users[user];
+        let ProjectState { name: project, weight, .. } = accounts.projects[project];
         AccountShare { project: project.clone(), user: name.to_owned(), weight, gpu, cpu }
     };
-    all.by_name().iter().map(row).collect()
+    accounts.users_by_name().iter().map(row).collect()
 }
 
 fn account_key<'a>(project: &'a ProjectName, user: &'a str) -> (u64, &'a ProjectName, &'a str) {
     let bytes = project.as_str().bytes().chain(user.bytes());
-    (
-        bytes.fold(0_u64, |hash, byte| hash.wrapping_mul(31).wrapping_add(u64::from(byte))),
-        project,
-        user,
-    )
+    let hash = bytes.fold(0_u64, |hash, byte| hash.wrapping_mul(31).wrapping_add(u64::from(byte)));
+    (hash, project, user)
 }
 
 /// Returns the thousandths of GPUs and of CPUs that are free on open nodes.
 fn free_capacity(cluster: &ClusterSnapshot) -> [u64; 2] {
     let mut free = [0_u64; 2];
     for node in cluster.nodes.values().filter(|node| node.availability == Availability::Open) {
-        for device in
-            node.devices.iter().filter(|one| one.holder.is_none() && one.withheld.is_none())
+        for device in node
+            .devices
+            .iter()
+            .filter(|device| device.holder.is_none() && device.withheld.is_none())
         {
             let shared: u64 = device.shares.iter().map(|share| u64::from(share.thousandths)).sum();
             free[GPU] += u64::from(WHOLE_GPU).saturating_sub(shared);
@@ -317,8 +338,9 @@ fn free_capacity(cluster: &ClusterSnapshot) -> [u64; 2] {
 /// and what it leaves goes to the others by weight (max-min fairness).
 fn divide(mut total: u64, claims: &[(u64, u32)]) -> Vec<u64> {
     let mut order: Vec<usize> = (0..claims.len()).collect();
-    let cross = |a: usize, b: usize| u128::from(claims[a].0) * u128::from(claims[b].1);
-    order.sort_by(|&a, &b| cross(a, b).cmp(&cross(b, a)));
+    let cross_product = |a: usize, b: usize| u128::from(claims[a].0) * u128::from(claims[b].1);
+    order.sort_by(|&a, &b| cross_product(a, b).cmp(&cross_product(b, a)));
+
     let mut weights: u128 = claims.iter().map(|&(_, weight)| u128::from(weight)).sum();
     let mut parts = vec![0; claims.len()];
     let mut is_scarce = false;

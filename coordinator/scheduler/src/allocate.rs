@@ -5,30 +5,32 @@ use crate::predicate::choose_devices;
 use crate::view::{ClusterView, DeviceOccupant};
 
 impl ClusterView<'_> {
-    /// Allocates CPU, memory and devices on node `number` to a worker of the demand at queue index
-    /// `demand`. Returns the indexes of the devices.
+    /// Allocates CPU, memory and devices on node `node_index` to a worker of the demand at queue
+    /// index `demand`. Returns the indexes of the devices.
     pub(crate) fn allocate(
         &mut self,
-        number: usize,
+        node_index: usize,
         class: &DemandClass,
         demand: usize,
     ) -> Vec<usize> {
-        let places = choose_devices(self, number, class);
-        let node = &mut self.nodes[number];
+        let device_indexes = choose_devices(self, node_index, class);
+        let node = &mut self.nodes[node_index];
         node.cpu_free = node.cpu_free.saturating_sub(class.cpu);
         node.memory_free = node.memory_free.saturating_sub(class.memory);
-        node.given_to.push(demand);
-        for &place in &places {
-            let device = &mut node.devices[place];
+        node.placed_demands.push(demand);
+
+        for &device_index in &device_indexes {
+            let device = &mut node.devices[device_index];
             device.used += class.part_of(device);
             if class.is_share() {
                 device.holder = DeviceOccupant::Shared;
-                node.given_shares.push((place, demand));
+                node.placed_shares.push((device_index, demand));
             } else {
                 device.holder = DeviceOccupant::Demand(demand);
             }
         }
-        self.touched.push(number);
-        places
+
+        self.changed_nodes.push(node_index);
+        device_indexes
     }
 }

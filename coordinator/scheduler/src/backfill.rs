@@ -6,7 +6,7 @@
 use runyard_types::{Parent, TaskKey};
 
 use crate::class::DemandClass;
-use crate::predicate::devices_with_room;
+use crate::predicate::count_devices_with_capacity;
 use crate::reserve::{NodeResources, usable_devices, workers_on};
 use crate::view::{ClusterView, DeviceOccupant};
 use crate::{Demand, PreemptionBehavior, ReleaseTime, RunningAllocation, SharingSnapshot};
@@ -27,30 +27,31 @@ pub(crate) struct ResourceHold {
 
 /// The free resources that a reservation withholds on one node.
 pub(crate) struct NodeHold {
-    pub(crate) number: usize,
-    /// The least that was ever missing on the node.
-    pub(crate) missing: u64,
+    pub(crate) node_index: usize,
+    /// The smallest shortfall that the demand ever had on the node, in thousandths of its request.
+    pub(crate) shortfall: u64,
     pub(crate) held: NodeResources,
     /// The CPU and the memory that it would withhold if they were free.
-    pub(crate) wanted: [u64; 2],
+    pub(crate) needed: [u64; 2],
     /// Whether anything was withheld at some point of the pass.
     pub(crate) has_withheld: bool,
 }
 
 /// Why a later demand may use reserved resources.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BackfillGround {
+pub(crate) enum BackfillReason {
     Preemptible,
     EndsInTime,
 }
 
 impl ResourceHold {
     /// Returns why `later` may use the resources reserved for `reserved`, if it may.
-    pub(crate) fn admits(&self, reserved: &Demand, later: &Demand) -> Option<BackfillGround> {
+    pub(crate) fn admits(&self, reserved: &Demand, later: &Demand) -> Option<BackfillReason> {
         // The reserved task is about to start.
         if reserved.is_made_room || self.starts_within_ms == Some(0) {
             return None;
         }
+
         let can_preempt = match (&reserved.key.parent, later.interruption) {
             _ if !reserved.lends_reservation => false,
             (_, PreemptionBehavior::Forbidden) => false,
@@ -61,18 +62,21 @@ impl ResourceHold {
                 later.priority < reserved.priority
             }
         };
-        let ends_in_time =
-            later.time_limit_ms.zip(self.starts_within_ms).is_some_and(|(own, left)| own <= left);
-        match (can_preempt, ends_in_time) {
-            (true, _) => Some(BackfillGround::Preemptible),
-            (false, true) => Some(BackfillGround::EndsInTime),
-            (false, false) => None,
+
+        let ends_in_time = later
+            .time_limit_ms
+            .zip(self.starts_within_ms)
+            .is_some_and(|(limit_ms, due_ms)| limit_ms <= due_ms);
+        if can_preempt {
+            Some(BackfillReason::Preemptible)
+        } else {
+            ends_in_time.then_some(BackfillReason::EndsInTime)
         }
     }
 
     /// Returns whether the hold withholds some of the resource by which its demand is ordered.
-    pub(crate) fn has_gathered(&self, class: &DemandClass) -> bool {
-        self.nodes.iter().any(|node| match class.devices {
+    pub(crate) fn withholds_main_resource(&self, class: &DemandClass) -> bool {
+        self.nodes.iter().any(|node| match class.device_count {
             0 => node.held.cpu > 0,
             _ => !node.held.devices.is_empty(),
         })
@@ -86,58 +90,73 @@ impl NodeHold {
         sharing: &SharingSnapshot,
         queue: &[Demand],
         class: &DemandClass,
-        (number, missing): (usize, u64),
+        node_index: usize,
+        shortfall: u64,
     ) -> Self {
-        let node = &view.nodes[number];
-        let mut devices: Vec<_> = usable_devices(view, number, class).collect();
-        devices.sort_by_key(|(_, one)| {
-            (class.part_of(one).saturating_sub(one.free()), one.free(), one.memory)
+        let node = &view.nodes[node_index];
+        let mut devices: Vec<_> = usable_devices(view, node_index, class).collect();
+        devices.sort_by_key(|(_, device)| {
+            (class.part_of(device).saturating_sub(device.free()), device.free(), device.memory)
         });
-        let parts = devices.into_iter().take(class.devices);
-        let parts = parts.map(|(place, device)| (place, device.free().min(class.part_of(device))));
+        let parts = devices.into_iter().take(class.device_count);
+        let parts = parts
+            .map(|(device_index, device)| (device_index, device.free().min(class.part_of(device))));
+
         // The workers that free the missing devices also free CPU and memory. Whichever they are,
         // that much need not be withheld.
-        let lacking = class.devices.saturating_sub(devices_with_room(view, number, class, |_| 0));
-        let running = workers_on(view, sharing, number).iter();
+        let lacking_devices = class.device_count.saturating_sub(count_devices_with_capacity(
+            view,
+            node_index,
+            class,
+            |_| 0,
+        ));
+        let running = workers_on(view, sharing, node_index).iter();
         let running = running
-            .filter(|one| !matches!(one.release, ReleaseTime::Never | ReleaseTime::OnDemand));
-        let running =
-            running.map(|one| (one.devices.len() as u64, one.cpu.get(), one.memory.get()));
-        let placed = node.given_to.iter().map(|&demand| &queue[demand].resources);
-        let placed = placed.map(|one| (u64::from(one.gpu.count), one.cpu.get(), one.memory.get()));
+            .filter(|worker| !matches!(worker.release, ReleaseTime::Never | ReleaseTime::OnDemand));
+        let running = running
+            .map(|worker| (worker.devices.len() as u64, worker.cpu.get(), worker.memory.get()));
+        let placed = node.placed_demands.iter().map(|&demand| &queue[demand].resources);
+        let placed = placed
+            .map(|request| (u64::from(request.gpu.count), request.cpu.get(), request.memory.get()));
         let per_device = running.chain(placed).filter(|&(devices, ..)| devices > 0);
         let per_device = per_device.map(|(devices, cpu, memory)| (cpu / devices, memory / devices));
         let (cpu, memory) =
             per_device.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))).unwrap_or((0, 0));
-        let rest =
-            |wanted: u64, each: u64| wanted.saturating_sub(each.saturating_mul(lacking as u64));
-        let wanted = [rest(class.cpu, cpu), rest(class.memory, memory)];
+
+        let still_needed = |requested: u64, per_device_amount: u64| {
+            requested.saturating_sub(per_device_amount.saturating_mul(lacking_devices as u64))
+        };
+        let needed = [still_needed(class.cpu, cpu), still_needed(class.memory, memory)];
         let held = NodeResources {
-            cpu: wanted[0].min(node.cpu_free),
-            memory: wanted[1].min(node.memory_free),
+            cpu: needed[0].min(node.cpu_free),
+            memory: needed[1].min(node.memory_free),
             devices: parts.filter(|&(_, part)| part > 0).collect(),
         };
         let has_withheld = held.cpu > 0 || held.memory > 0 || !held.devices.is_empty();
-        Self { number, missing, held, wanted, has_withheld }
+        Self { node_index, shortfall, held, needed, has_withheld }
     }
 
-    /// Subtracts the held resources from the node. The caller records the change in `touched`.
+    /// Subtracts the held resources from the node. The caller records the change in
+    /// `changed_nodes`.
     pub(crate) fn withhold(&self, view: &mut ClusterView<'_>) {
-        let node = &mut view.nodes[self.number];
+        let node = &mut view.nodes[self.node_index];
         node.cpu_free = node.cpu_free.saturating_sub(self.held.cpu);
         node.memory_free = node.memory_free.saturating_sub(self.held.memory);
-        for &(place, part) in &self.held.devices {
-            node.devices[place].used += part;
-            node.devices[place].holder = DeviceOccupant::Shared;
+        for &(device_index, part) in &self.held.devices {
+            node.devices[device_index].used += part;
+            node.devices[device_index].holder = DeviceOccupant::Shared;
         }
     }
 
     /// Undoes [`Self::withhold`].
-    pub(crate) fn give_back(&self, view: &mut ClusterView<'_>) {
-        let node = &mut view.nodes[self.number];
+    pub(crate) fn release(&self, view: &mut ClusterView<'_>) {
+        let node = &mut view.nodes[self.node_index];
         node.cpu_free += self.held.cpu;
         node.memory_free += self.held.memory;
-        self.held.devices.iter().for_each(|&(place, part)| node.devices[place].release(part));
+        self.held
+            .devices
+            .iter()
+            .for_each(|&(device_index, part)| node.devices[device_index].release(part));
     }
 }
 
@@ -148,19 +167,23 @@ pub(crate) fn latest_start_ms(
     sharing: &SharingSnapshot,
     class: &DemandClass,
     task: &TaskKey,
-    number: usize,
+    node_index: usize,
 ) -> Option<u64> {
-    let end = |worker: &RunningAllocation| match worker.release {
+    let release_ms = |worker: &RunningAllocation| match worker.release {
         ReleaseTime::Never | ReleaseTime::OnDemand => None,
         _ if worker.borrowed_from.as_ref() == Some(task) => Some(0),
         ReleaseTime::Within(ms) => Some(ms),
         ReleaseTime::Unknown => None,
     };
-    let workers = workers_on(view, sharing, number).iter();
-    let mut ends: Vec<_> = workers.filter_map(|worker| Some((end(worker)?, worker))).collect();
+    let workers = workers_on(view, sharing, node_index).iter();
+    let mut ends: Vec<_> =
+        workers.filter_map(|worker| Some((release_ms(worker)?, worker))).collect();
     ends.sort_by_key(|&(ms, _)| ms);
-    let (mut released, mut at_ms, mut ends) = (NodeResources::default(), 0, ends.into_iter());
-    while !released.makes_room(view, number, class) {
+
+    let mut ends = ends.into_iter();
+    let mut released = NodeResources::default();
+    let mut at_ms = 0;
+    while !released.frees_enough_for(view, node_index, class) {
         let (ms, worker) = ends.next()?;
         released.add(worker);
         at_ms = ms;

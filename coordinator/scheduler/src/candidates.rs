@@ -14,9 +14,9 @@ pub(crate) struct CandidateNodes {
     /// Pairs of cost and node index.
     ranked: BTreeSet<(i64, usize)>,
     /// The cost of each node that is in `ranked`, by node index.
-    prices: Vec<Option<i64>>,
-    /// Number of entries of `ClusterView::touched` already processed.
-    read_to: usize,
+    costs: Vec<Option<i64>>,
+    /// Number of entries of `ClusterView::changed_nodes` already processed.
+    changes_seen: usize,
 }
 
 impl CandidateNodes {
@@ -26,42 +26,44 @@ impl CandidateNodes {
         &mut self,
         view: &ClusterView<'_>,
         class: &DemandClass,
-        typical: &TypicalWorkload,
+        workload: &TypicalWorkload,
     ) -> Option<Vec<usize>> {
-        self.refresh(view, class, typical);
-        first_gang(view, class, self.ranked.iter().map(|&(_, number)| number))
+        self.refresh(view, class, workload);
+        first_gang(view, class, self.ranked.iter().map(|&(_, node_index)| node_index))
     }
 
-    fn refresh(&mut self, view: &ClusterView<'_>, class: &DemandClass, typical: &TypicalWorkload) {
-        if self.prices.is_empty() {
-            self.prices = vec![None; view.nodes.len()];
-            for number in 0..view.nodes.len() {
-                self.price(view, number, class, typical);
+    fn refresh(&mut self, view: &ClusterView<'_>, class: &DemandClass, workload: &TypicalWorkload) {
+        if self.costs.is_empty() {
+            self.costs = vec![None; view.nodes.len()];
+            for node_index in 0..view.nodes.len() {
+                self.update_cost(view, node_index, class, workload);
             }
         } else {
             // A node is often touched many times. Deduplicating limits the work to one full scan.
-            let new: BTreeSet<usize> = view.touched[self.read_to..].iter().copied().collect();
-            for number in new {
-                self.price(view, number, class, typical);
+            let changed: BTreeSet<usize> =
+                view.changed_nodes[self.changes_seen..].iter().copied().collect();
+            for node_index in changed {
+                self.update_cost(view, node_index, class, workload);
             }
         }
-        self.read_to = view.touched.len();
+        self.changes_seen = view.changed_nodes.len();
     }
 
-    fn price(
+    fn update_cost(
         &mut self,
         view: &ClusterView<'_>,
-        number: usize,
+        node_index: usize,
         class: &DemandClass,
-        typical: &TypicalWorkload,
+        workload: &TypicalWorkload,
     ) {
-        if let Some(old) = self.prices[number].take() {
-            self.ranked.remove(&(old, number));
+        if let Some(old_cost) = self.costs[node_index].take() {
+            self.ranked.remove(&(old_cost, node_index));
         }
-        if fits(view, number, class) {
-            let price = cost(view, number, class, typical);
-            self.prices[number] = Some(price);
-            self.ranked.insert((price, number));
+
+        if fits(view, node_index, class) {
+            let new_cost = cost(view, node_index, class, workload);
+            self.costs[node_index] = Some(new_cost);
+            self.ranked.insert((new_cost, node_index));
         }
     }
 }
@@ -71,16 +73,17 @@ impl CandidateNodes {
 pub(crate) fn pick_once(
     view: &ClusterView<'_>,
     class: &DemandClass,
-    typical: &TypicalWorkload,
+    workload: &TypicalWorkload,
 ) -> Option<Vec<usize>> {
-    let fitting = (0..view.nodes.len()).filter(|&number| fits(view, number, class));
+    let fitting = (0..view.nodes.len()).filter(|&node_index| fits(view, node_index, class));
     let mut ranked: Vec<(i64, usize)> =
-        fitting.map(|number| (cost(view, number, class, typical), number)).collect();
-    if class.gang == 1 {
-        return ranked.into_iter().min().map(|(_, number)| vec![number]);
+        fitting.map(|node_index| (cost(view, node_index, class, workload), node_index)).collect();
+    if class.gang_size == 1 {
+        return ranked.into_iter().min().map(|(_, node_index)| vec![node_index]);
     }
+
     ranked.sort_unstable();
-    first_gang(view, class, ranked.into_iter().map(|(_, number)| number))
+    first_gang(view, class, ranked.into_iter().map(|(_, node_index)| node_index))
 }
 
 /// Walks `ranked` in order of preference and returns the first complete gang whose nodes share a
@@ -91,21 +94,23 @@ pub(crate) fn first_gang(
     ranked: impl Iterator<Item = usize>,
 ) -> Option<Vec<usize>> {
     let mut by_network: Vec<Vec<usize>> = vec![Vec::new(); view.networks.len()];
-    for number in ranked {
-        if class.gang == 1 {
-            return Some(vec![number]);
+    for node_index in ranked {
+        if class.gang_size == 1 {
+            return Some(vec![node_index]);
         }
-        for &network in &view.nodes[number].networks {
+
+        for &network in &view.nodes[node_index].networks {
             // If the demand names a network, only that network counts.
-            if class.network.is_some_and(|wanted| wanted != Some(network)) {
+            if class.network.is_some_and(|required| required != Some(network)) {
                 continue;
             }
+
             let gang = &mut by_network[network];
             // Do not count a node twice if it lists the same network twice.
-            if gang.last() != Some(&number) {
-                gang.push(number);
+            if gang.last() != Some(&node_index) {
+                gang.push(node_index);
             }
-            if gang.len() == class.gang {
+            if gang.len() == class.gang_size {
                 return Some(std::mem::take(gang));
             }
         }

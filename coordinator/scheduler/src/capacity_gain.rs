@@ -6,20 +6,21 @@ use runyard_types::TaskKey;
 
 use crate::{ClusterSnapshot, Demand, PassOptions, schedule};
 
-/// Returns the tasks that cannot be placed in `now` but could be placed in `then`, in queue order.
-/// `then` is the same fleet with some allocations removed.
+/// Returns the tasks that cannot be placed in `current` but could be placed in `after_release`, in
+/// queue order. `after_release` is the same fleet with some allocations removed.
 pub fn gain(
-    now: &ClusterSnapshot,
-    then: &ClusterSnapshot,
+    current: &ClusterSnapshot,
+    after_release: &ClusterSnapshot,
     queue: &[Demand],
-    limits: &PassOptions,
+    options: &PassOptions,
 ) -> Vec<TaskKey> {
-    let limits = PassOptions { reasons: false, listed_max: usize::MAX, ..*limits };
-    let waiting = schedule(now, queue, &limits).waiting;
+    let options = PassOptions { reasons: false, listed_max: usize::MAX, ..*options };
+    let waiting = schedule(current, queue, &options).waiting;
     if waiting.is_empty() {
         return Vec::new();
     }
-    let placed = schedule(then, queue, &limits).placements;
+
+    let placed = schedule(after_release, queue, &options).placements;
     let placed: BTreeSet<&TaskKey> = placed.iter().map(|placement| &placement.task).collect();
     waiting.into_iter().map(|waiting| waiting.task).filter(|task| placed.contains(task)).collect()
 }

@@ -5,19 +5,19 @@ use std::path::Path;
 
 use runyard_types::{ByteSize, Constraints, GpuRequest, GpuShare, NodeName};
 
+use crate::Demand;
 use crate::constraints::{DeviceFilter, HostMismatch};
 use crate::gpu_part::GpuPart;
 use crate::view::{ClusterView, DeviceState, NodeState};
-use crate::{Demand, reserve};
 
 /// All the properties of a demand that affect its placement. Demands with equal shapes form one
 /// class.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DemandShape<'a> {
-    devices: u32,
+    device_count: u32,
     cpu: u64,
     memory: u64,
-    gang: usize,
+    gang_size: usize,
     device_memory_min: Option<u64>,
     device_memory_max: Option<u64>,
     models: &'a [String],
@@ -37,13 +37,13 @@ pub(crate) struct DemandShape<'a> {
 }
 
 impl<'a> DemandShape<'a> {
-    pub(crate) fn of(demand: &'a Demand) -> Self {
+    pub(crate) fn new(demand: &'a Demand) -> Self {
         let gpu = &demand.resources.gpu;
         Self {
-            devices: gpu.count,
+            device_count: gpu.count,
             cpu: demand.resources.cpu.get(),
             memory: demand.resources.memory.get(),
-            gang: demand.gang(),
+            gang_size: demand.gang(),
             device_memory_min: gpu.memory.min.map(ByteSize::get),
             device_memory_max: gpu.memory.max.map(ByteSize::get),
             models: &gpu.models,
@@ -67,25 +67,25 @@ impl<'a> DemandShape<'a> {
 /// The requirements of a class of demands, with names resolved to indexes in a `ClusterView`.
 #[derive(Clone)]
 pub(crate) struct DemandClass {
-    pub(crate) devices: usize,
+    pub(crate) device_count: usize,
     pub(crate) part: GpuPart,
     pub(crate) cpu: u64,
     pub(crate) memory: u64,
-    pub(crate) gang: usize,
+    pub(crate) gang_size: usize,
     pub(crate) device_memory: std::ops::RangeInclusive<u64>,
     /// For each device kind, whether its model is acceptable.
     pub(crate) models: Vec<bool>,
     /// For each device kind, whether its driver version, CUDA version and compute capability are
     /// acceptable.
     pub(crate) versions: Vec<bool>,
-    /// For each entry of `ClusterView::terms`, the mismatch that excludes such hosts, if any.
-    pub(crate) bars: Vec<Option<HostMismatch>>,
+    /// For each entry of `ClusterView::host_kinds`, the mismatch that excludes such hosts, if any.
+    pub(crate) host_mismatches: Vec<Option<HostMismatch>>,
     /// The required network. `Some(None)` means that no node is on it.
     pub(crate) network: Option<Option<usize>>,
     /// Nodes that the other workers of the gang could not reach.
-    pub(crate) apart: BTreeSet<usize>,
+    pub(crate) unreachable_nodes: BTreeSet<usize>,
     /// Nodes that do not provide all required mounts.
-    pub(crate) lack_mounts: BTreeSet<usize>,
+    pub(crate) nodes_without_mounts: BTreeSet<usize>,
     /// Whether the node must have a container runtime.
     pub(crate) container: bool,
     /// Whether the node must accept code from forks.
@@ -93,90 +93,107 @@ pub(crate) struct DemandClass {
     /// Whether the node's agent must be newer than release 0.1.0.
     pub(crate) needs_new_agent: bool,
     /// Nodes whose end time comes before the task is certain to have finished.
-    pub(crate) outlasts: BTreeSet<usize>,
+    pub(crate) ending_too_soon: BTreeSet<usize>,
     /// Nodes whose maintenance window starts before the task is expected to finish.
-    pub(crate) overruns: BTreeSet<usize>,
+    pub(crate) maintenance_too_soon: BTreeSet<usize>,
     pub(crate) avoid_nodes: BTreeSet<usize>,
     /// Devices to avoid, as pairs of node index and device index.
     pub(crate) avoid_devices: BTreeSet<(usize, usize)>,
     /// Bytes of input already cached on each node, by node index.
-    pub(crate) bytes: BTreeMap<usize, u64>,
+    pub(crate) cached_bytes: BTreeMap<usize, u64>,
 }
 
 impl DemandClass {
     pub(crate) fn new(demand: &Demand, view: &ClusterView<'_>) -> Self {
         let gpu = &demand.resources.gpu;
-        let wanted = DeviceFilter::new(&demand.resources);
+        let filter = DeviceFilter::new(&demand.resources);
+
         let mut avoid_nodes = BTreeSet::new();
         let mut avoid_devices = BTreeSet::new();
         for (name, uuid) in &demand.avoid {
-            let Some(number) = view.number(name) else { continue };
+            let Some(node_index) = view.node_index(name) else { continue };
             match uuid {
                 None => {
-                    avoid_nodes.insert(number);
+                    avoid_nodes.insert(node_index);
                 }
                 Some(uuid) => {
-                    let devices = view.nodes[number].devices.iter();
-                    let place = devices.enumerate().find(|(_, d)| d.uuid == uuid.as_str());
-                    avoid_devices.extend(place.map(|(place, _)| (number, place)));
+                    let devices = view.nodes[node_index].devices.iter();
+                    let device_index =
+                        devices.enumerate().find(|(_, device)| device.uuid == uuid.as_str());
+                    avoid_devices
+                        .extend(device_index.map(|(device_index, _)| (node_index, device_index)));
                 }
             }
         }
+
         let network = demand.network.as_deref();
-        let is_apart =
-            |number: &usize| view.nodes[*number].apart.contains_key(network.unwrap_or_default());
-        let gives = |node: &NodeState<'_>| {
+        let is_unreachable = |node_index: &usize| {
+            view.nodes[*node_index].apart.contains_key(network.unwrap_or_default())
+        };
+        let provides_mounts = |node: &NodeState<'_>| {
             demand
                 .mounts
                 .iter()
-                .all(|path| node.mounts.iter().any(|m| Path::new(path).starts_with(m)))
+                .all(|path| node.mounts.iter().any(|mount| Path::new(path).starts_with(mount)))
         };
-        let lack_mounts = (0..view.nodes.len()).filter(|&number| !gives(&view.nodes[number]));
-        let class = Self {
-            devices: gpu.count as usize,
+        let nodes_without_mounts =
+            (0..view.nodes.len()).filter(|&node_index| !provides_mounts(&view.nodes[node_index]));
+
+        Self {
+            device_count: gpu.count as usize,
             part: GpuPart::new(gpu, demand.fork, view),
             cpu: demand.resources.cpu.get(),
             memory: demand.resources.memory.get(),
-            gang: demand.gang(),
+            gang_size: demand.gang(),
             device_memory: gpu.memory.min.map_or(0, ByteSize::get)
                 ..=gpu.memory.max.map_or(u64::MAX, ByteSize::get),
-            models: view.kinds.iter().map(|(model, _)| wanted.model(model)).collect(),
-            versions: view.kinds.iter().map(|(_, versions)| wanted.versions(versions)).collect(),
-            bars: view.terms.iter().map(|terms| terms.bar(&demand.resources)).collect(),
-            network: network.map(|name| view.networks.iter().position(|n| *n == name)),
-            apart: match demand.gang() {
+            models: view.kinds.iter().map(|(model, _)| filter.accepts_model(model)).collect(),
+            versions: view
+                .kinds
+                .iter()
+                .map(|(_, versions)| filter.accepts_versions(versions))
+                .collect(),
+            host_mismatches: view
+                .host_kinds
+                .iter()
+                .map(|host| host.mismatch(&demand.resources))
+                .collect(),
+            network: network.map(|name| view.networks.iter().position(|label| *label == name)),
+            unreachable_nodes: match demand.gang() {
                 0 | 1 => BTreeSet::new(),
-                _ => (0..view.nodes.len()).filter(is_apart).collect(),
+                _ => (0..view.nodes.len()).filter(is_unreachable).collect(),
             },
-            lack_mounts: match demand.mounts.is_empty() {
-                true => BTreeSet::new(),
-                false => lack_mounts.collect(),
+            nodes_without_mounts: if demand.mounts.is_empty() {
+                BTreeSet::new()
+            } else {
+                nodes_without_mounts.collect()
             },
             container: demand.container,
             fork: demand.fork,
             // An old agent would not hold a worker to its share.
             needs_new_agent: demand.needs_new_agent || gpu.share.is_some(),
-            outlasts: view
-                .leaving
+            ending_too_soon: view
+                .end_times
                 .iter()
-                .filter(|(_, left_ms)| demand.lasts_ms.is_none_or(|lasts| lasts > *left_ms))
-                .map(|(number, _)| *number)
+                .filter(|(_, left_ms)| {
+                    demand.lasts_ms.is_none_or(|duration_ms| duration_ms > *left_ms)
+                })
+                .map(|(node_index, _)| *node_index)
                 .collect(),
-            overruns: view
-                .closing
+            maintenance_too_soon: view
+                .maintenance_starts
                 .iter()
                 .filter(|(_, closes_ms)| demand.expected_ms > *closes_ms)
-                .map(|(number, _)| *number)
+                .map(|(node_index, _)| *node_index)
                 .collect(),
             avoid_nodes,
             avoid_devices,
-            bytes: demand
+            cached_bytes: demand
                 .preferred
                 .iter()
-                .filter_map(|(name, bytes)| Some((view.number(name)?, bytes.get())))
+                .filter_map(|(name, bytes)| Some((view.node_index(name)?, bytes.get())))
                 .collect(),
-        };
-        class.relax_avoidance_if_infeasible(view)
+        }
     }
 
     /// Returns whether `device` meets the requirements, regardless of whether it is free.
@@ -184,7 +201,7 @@ impl DemandClass {
         self.models[device.kind]
             && self.versions[device.kind]
             && self.device_memory.contains(&device.memory)
-            && self.part.suits(device, self.devices)
+            && self.part.suits(device, self.device_count)
     }
 
     /// Returns whether a worker takes a part of a device and leaves the rest to others.
@@ -194,27 +211,13 @@ impl DemandClass {
 
     /// Returns the thousandths that a worker takes of a suitable device.
     pub(crate) fn part_of(&self, device: &DeviceState<'_>) -> u32 {
-        self.part.of(device)
+        self.part.thousandths_of(device)
     }
 
     /// Returns the class with its request changed to a share of one GPU.
     pub(crate) fn with_share(&self, view: &ClusterView<'_>, share: GpuShare) -> Self {
         let gpu = GpuRequest { count: 1, share: Some(share), ..GpuRequest::default() };
         let part = GpuPart::new(&gpu, self.fork, view);
-        Self { devices: 1, part, needs_new_agent: true, ..self.clone() }
-    }
-
-    /// Clears the nodes to avoid, and then the devices, if the task could not run anywhere else.
-    /// Failing again is better than waiting forever.
-    fn relax_avoidance_if_infeasible(mut self, view: &ClusterView<'_>) -> Self {
-        let avoids =
-            |class: &Self| !class.avoid_nodes.is_empty() || !class.avoid_devices.is_empty();
-        if avoids(&self) && reserve::nodes_for(view, &self, |_| true).is_none() {
-            self.avoid_nodes.clear();
-            if avoids(&self) && reserve::nodes_for(view, &self, |_| true).is_none() {
-                self.avoid_devices.clear();
-            }
-        }
-        self
+        Self { device_count: 1, part, needs_new_agent: true, ..self.clone() }
     }
 }

@@ -115,7 +115,7 @@ impl Node {
     /// Returns the external address if the node is behind NAT and has no network labels. The
     /// address is then the only indication of which nodes can reach it.
     pub(crate) fn unlabelled_nat_address(&self) -> Option<&str> {
-        self.behind.as_deref().filter(|_| self.networks.is_empty())
+        if self.networks.is_empty() { self.behind.as_deref() } else { None }
     }
 
     /// Returns the network to assume if the node has no network labels. Each NAT counts as a

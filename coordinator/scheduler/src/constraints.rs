@@ -19,38 +19,37 @@ impl<'a> DeviceFilter<'a> {
         Self { resources }
     }
 
-    pub(crate) fn model(&self, model: &str) -> bool {
+    pub(crate) fn accepts_model(&self, model: &str) -> bool {
         self.resources.gpu.accepts_model(model)
     }
 
-    pub(crate) fn versions(&self, versions: &DeviceVersions) -> bool {
+    pub(crate) fn accepts_versions(&self, versions: &DeviceVersions) -> bool {
         self.resources.constraints.as_ref().is_none_or(|constraints| constraints.accepts(versions))
     }
 
-    fn memory(&self, memory: ByteSize) -> bool {
-        let wanted = self.resources.gpu.memory;
-        wanted.min.is_none_or(|min| memory >= min) && wanted.max.is_none_or(|max| memory <= max)
+    fn accepts_memory(&self, memory: ByteSize) -> bool {
+        let range = self.resources.gpu.memory;
+        range.min.is_none_or(|min| memory >= min) && range.max.is_none_or(|max| memory <= max)
     }
 
     /// Returns whether `device` satisfies the request, regardless of whether it is free.
     pub(crate) fn suits(&self, device: &Device) -> bool {
-        self.model(&device.model)
-            && self.memory(device.memory)
-            && self.versions(&device.versions)
-            && holds_part(&self.resources.gpu, device)
+        self.accepts_model(&device.model)
+            && self.accepts_memory(device.memory)
+            && self.accepts_versions(&device.versions)
+            && provides_part(&self.resources.gpu, device)
     }
 }
 
 /// Returns whether `device` can be taken in the form that `gpu` requests: whole, as a MIG instance
 /// of a profile, or as a share. A share needs a GPU that is large enough and is not a MIG instance.
-pub(crate) fn holds_part(gpu: &GpuRequest, device: &Device) -> bool {
-    match device.is_mig_instance() {
-        true => {
-            gpu.share.is_none()
-                && accepts_mig(gpu.count as usize)
-                && gpu.accepts_mig_profile(&device.model)
-        }
-        false => gpu.mig.is_none() && gpu.thousandths_of(device.memory) <= WHOLE_GPU,
+pub(crate) fn provides_part(gpu: &GpuRequest, device: &Device) -> bool {
+    if device.is_mig_instance() {
+        gpu.share.is_none()
+            && accepts_mig(gpu.count as usize)
+            && gpu.accepts_mig_profile(&device.model)
+    } else {
+        gpu.mig.is_none() && gpu.thousandths_of(device.memory) <= WHOLE_GPU
     }
 }
 
@@ -71,34 +70,34 @@ pub(crate) struct HostAttributes<'a> {
 }
 
 impl<'a> HostAttributes<'a> {
-    pub(crate) fn of(node: &'a Node) -> Self {
+    pub(crate) fn from_node(node: &'a Node) -> Self {
         Self { arch: node.arch, taints: &node.taints, labels: &node.labels }
     }
 
     /// Returns the mismatch that excludes a worker from this host regardless of capacity, if any.
-    pub(crate) fn bar(self, wanted: &Resources) -> Option<HostMismatch> {
-        if let Some(constraints) = wanted.constraints.as_deref() {
+    pub(crate) fn mismatch(self, request: &Resources) -> Option<HostMismatch> {
+        if let Some(constraints) = request.constraints.as_deref() {
             if constraints.arch.is_some_and(|arch| self.arch != Some(arch)) {
                 return Some(HostMismatch::Arch);
             }
-            if self.lacks(constraints).next().is_some() {
+            if self.missing_labels(constraints).next().is_some() {
                 return Some(HostMismatch::Label);
             }
         }
-        self.untolerated_taints(wanted).next().map(|_| HostMismatch::Taint)
+        self.untolerated_taints(request).next().map(|_| HostMismatch::Taint)
     }
 
-    /// Returns the host's taints that `wanted` does not tolerate.
-    pub(crate) fn untolerated_taints(self, wanted: &Resources) -> impl Iterator<Item = &'a Taint> {
-        self.taints.iter().filter(|taint| !wanted.tolerates(taint))
+    /// Returns the host's taints that `request` does not tolerate.
+    pub(crate) fn untolerated_taints(self, request: &Resources) -> impl Iterator<Item = &'a Taint> {
+        self.taints.iter().filter(|taint| !request.tolerates(taint))
     }
 
     /// Returns the required labels that the host lacks, each with its acceptable values.
-    pub(crate) fn lacks(
+    pub(crate) fn missing_labels(
         self,
-        wanted: &Constraints,
+        constraints: &Constraints,
     ) -> impl Iterator<Item = (&String, &BTreeSet<String>)> {
-        wanted.missing_labels(move |key| self.labels.get(key))
+        constraints.missing_labels(move |key| self.labels.get(key))
     }
 }
 
@@ -113,7 +112,7 @@ pub(crate) enum HostMismatch {
 }
 
 /// Formats the device version requirements, for example `CUDA 12.4 or newer`.
-pub(crate) fn versions(constraints: &Constraints) -> Vec<String> {
+pub(crate) fn describe_versions(constraints: &Constraints) -> Vec<String> {
     let unmet = constraints.unmet(&DeviceVersions::UNKNOWN);
-    unmet.map(|one| format!("{} {}", one.what, one.wanted)).collect()
+    unmet.map(|requirement| format!("{} {}", requirement.what, requirement.wanted)).collect()
 }

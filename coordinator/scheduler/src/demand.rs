@@ -113,8 +113,8 @@ impl Demand {
 pub struct PassOptions {
     /// The time of the pass, on the same clock as [`Demand::since_ms`].
     pub now_ms: u64,
-    /// How long a demand waits before it may get a second reservation, beside the one that the first
-    /// waiting demand gets at once.
+    /// How long a demand waits before it may get a second reservation, beside the one that the
+    /// first waiting demand gets at once.
     pub reserve_after_ms: u64,
     /// Whether to compute wait reasons for unplaced demands. This costs a check of every node for
     /// every demand shape.

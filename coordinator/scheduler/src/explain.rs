@@ -6,10 +6,10 @@ use std::fmt;
 use runyard_types::{ByteSize, CpuMilli, NodeName, Resources, TaskKey};
 
 use crate::constraints::DeviceFilter;
+use crate::count_reasons::count_reasons;
 use crate::format::{cpus, list};
 use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, blockers};
-use crate::reason::count_reasons;
 use crate::reserve::{is_only_busy, usable_devices};
 use crate::suggestion::{SuggestedChange, cheapest_suggestion};
 use crate::verify_suggestion::starts_after_change;
@@ -63,11 +63,11 @@ pub struct NodeSummary {
 pub fn explain(
     cluster: &ClusterSnapshot,
     queue: &[Demand],
-    limits: &PassOptions,
+    options: &PassOptions,
     task: &TaskKey,
 ) -> Option<Explanation> {
     let demand = queue.iter().find(|demand| demand.key == *task)?;
-    let pass = SchedulingPass::run(cluster, queue, limits);
+    let pass = SchedulingPass::run(cluster, queue, options);
     let mut explanation = Explanation {
         task: task.clone(),
         placement: pass.placement(task).cloned(),
@@ -76,14 +76,17 @@ pub fn explain(
         reasons: Vec::new(),
         change: None,
         contended: Vec::new(),
-        largest: largest(cluster, &demand.resources),
+        largest: largest_node(cluster, &demand.resources),
     };
+
     let mut waiting = pass.waiting.iter().enumerate();
-    if let Some((ahead, &unplaced)) = waiting.find(|(_, u)| pass.queue[u.demand].key == *task) {
+    if let Some((ahead, &unplaced)) =
+        waiting.find(|(_, unplaced_demand)| pass.queue[unplaced_demand.demand].key == *task)
+    {
         explanation.position = Some(ahead + 1);
         explanation.reasons = count_reasons(&pass, unplaced);
         explanation.change = cheapest_suggestion(&pass, unplaced, |change| {
-            starts_after_change(cluster, queue, limits, unplaced.demand, change)
+            starts_after_change(cluster, queue, options, unplaced.demand, change)
         });
         if !unplaced.is_over_quota {
             explanation.contended = contended_nodes(&pass, unplaced);
@@ -94,38 +97,48 @@ pub fn explain(
 
 fn contended_nodes(pass: &SchedulingPass<'_>, unplaced: UnplacedDemand) -> Vec<ContendedNode> {
     let (view, class) = (&pass.view, pass.class_of(unplaced));
-    let contended = |number: usize| {
-        let found = blockers(view, number, class, unplaced.behind);
-        let has = |is_it: fn(&Blocker) -> bool| found.iter().any(is_it);
-        let lacks_devices =
-            has(|it| matches!(it, Blocker::DevicesBusy(_) | Blocker::SharesBusy(_)));
-        let devices = usable_devices(view, number, class).filter(|_| lacks_devices);
-        let keeper = pass.keeper(number).filter(|_| found.contains(&Blocker::Reserved));
-        (!found.is_empty()).then(|| ContendedNode {
-            name: view.nodes[number].name.clone(),
-            devices: devices.map(|(_, device)| device.uuid.to_owned()).collect(),
-            lacks_cpu: has(|it| matches!(it, Blocker::CpuBusy(_))),
-            lacks_memory: has(|it| matches!(it, Blocker::MemoryBusy(_))),
-            reserved_for: keeper.map(|demand| demand.key.clone()),
+    let contended = |node_index: usize| {
+        let blockers = blockers(view, node_index, class, unplaced.holds_ahead);
+        if blockers.is_empty() {
+            return None;
+        }
+
+        let lacks_devices = blockers
+            .iter()
+            .any(|blocker| matches!(blocker, Blocker::DevicesBusy(_) | Blocker::SharesBusy(_)));
+        let uuids =
+            usable_devices(view, node_index, class).map(|(_, device)| device.uuid.to_owned());
+        let reserving_demand = if blockers.contains(&Blocker::Reserved) {
+            pass.reserving_demand(node_index)
+        } else {
+            None
+        };
+        Some(ContendedNode {
+            name: view.nodes[node_index].name.clone(),
+            devices: if lacks_devices { uuids.collect() } else { Vec::new() },
+            lacks_cpu: blockers.iter().any(|blocker| matches!(blocker, Blocker::CpuBusy(_))),
+            lacks_memory: blockers.iter().any(|blocker| matches!(blocker, Blocker::MemoryBusy(_))),
+            reserved_for: reserving_demand.map(|demand| demand.key.clone()),
         })
     };
-    let busy = (0..view.nodes.len()).filter(|&number| is_only_busy(view, number, class));
+
+    let busy = (0..view.nodes.len()).filter(|&node_index| is_only_busy(view, node_index, class));
     busy.filter_map(contended).collect()
 }
 
 /// Returns the node with the most suitable devices. Ties are broken by total devices, then CPUs,
 /// then memory.
-pub(crate) fn largest(cluster: &ClusterSnapshot, wanted: &Resources) -> Option<NodeSummary> {
+pub(crate) fn largest_node(cluster: &ClusterSnapshot, request: &Resources) -> Option<NodeSummary> {
     let size = |node: &Node| {
-        let devices = if wanted.gpu.count > 0 { node.devices.len() } else { 0 };
-        (suitable(node, wanted), devices, node.cpu, node.memory)
+        let devices = if request.gpu.count > 0 { node.devices.len() } else { 0 };
+        (count_suitable_devices(node, request), devices, node.cpu, node.memory)
     };
     // `max_by_key` returns the last of equal elements, so reverse to get the first by name.
     let (name, node) = cluster.nodes.iter().rev().max_by_key(|(_, node)| size(node))?;
-    Some(summary(name, node))
+    Some(summarize(name, node))
 }
 
-fn summary(name: &NodeName, node: &Node) -> NodeSummary {
+fn summarize(name: &NodeName, node: &Node) -> NodeSummary {
     let mut devices = BTreeMap::new();
     for device in &node.devices {
         *devices.entry(device.model.clone()).or_insert(0) += 1;
@@ -133,17 +146,17 @@ fn summary(name: &NodeName, node: &Node) -> NodeSummary {
     NodeSummary { name: name.clone(), devices, cpu: node.cpu, memory: node.memory }
 }
 
-/// Counts the node's devices that satisfy `wanted`, regardless of whether they are free.
-pub(crate) fn suitable(node: &Node, wanted: &Resources) -> usize {
-    let wanted = DeviceFilter::new(wanted);
-    node.devices.iter().filter(|device| wanted.suits(device)).count()
+/// Counts the node's devices that satisfy `request`, regardless of whether they are free.
+pub(crate) fn count_suitable_devices(node: &Node, request: &Resources) -> usize {
+    let filter = DeviceFilter::new(request);
+    node.devices.iter().filter(|device| filter.suits(device)).count()
 }
 
 impl fmt::Display for NodeSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let devices = self.devices.iter().map(|(model, count)| format!("{count} × {model}"));
-        let rest = [cpus(self.cpu), format!("{} of memory", self.memory)];
-        let parts: Vec<String> = devices.chain(rest).collect();
+        let host_resources = [cpus(self.cpu), format!("{} of memory", self.memory)];
+        let parts: Vec<String> = devices.chain(host_resources).collect();
         write!(f, "{} on {}", list(&parts), self.name)
     }
 }

@@ -19,13 +19,13 @@ pub(crate) struct QueueEntry {
 
 /// The sort key of a user within a project, or of a project. The lowest goes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct TurnKey {
+struct OrderKey {
     /// False for the user whose next task has reserved the project's quota.
     lacks_quota_reservation: bool,
     rank: FairRank,
     score: u128,
     since_ms: u64,
-    by_name: usize,
+    name_order: usize,
     user: usize,
 }
 
@@ -33,9 +33,9 @@ struct TurnKey {
 struct ResourceQueue {
     by_user: Vec<VecDeque<QueueEntry>>,
     /// For each project, its users that have demands, except the one that is in `projects`.
-    users: Vec<BinaryHeap<Reverse<TurnKey>>>,
+    users: Vec<BinaryHeap<Reverse<OrderKey>>>,
     /// The next user of each project, with the project's score in place of the user's.
-    projects: BinaryHeap<Reverse<TurnKey>>,
+    projects: BinaryHeap<Reverse<OrderKey>>,
 }
 
 /// Yields demands one at a time. The order reflects charges to the accounts between calls.
@@ -43,90 +43,101 @@ pub(crate) struct FairOrder<'q> {
     with_quota_reserved: &'q BTreeSet<usize>,
     resources: [ResourceQueue; 2],
     /// The user and resource of the last demand. The user's key is recomputed by the next call.
-    last: Option<(usize, usize)>,
+    last_yielded: Option<(usize, usize)>,
 }
 
 impl<'q> FairOrder<'q> {
-    /// `entries` are in order of position. Demands in `with_quota_reserved` go first in their project.
+    /// `entries` are in order of position. Demands in `with_quota_reserved` go first in their
+    /// project.
     pub(crate) fn new(
         entries: impl Iterator<Item = QueueEntry>,
         with_quota_reserved: &'q BTreeSet<usize>,
         accounts: &FairAccounts<'_>,
     ) -> Self {
-        let empty = |_| ResourceQueue {
+        let empty_queue = |_| ResourceQueue {
             by_user: vec![VecDeque::new(); accounts.users.len()],
             users: vec![BinaryHeap::new(); accounts.projects.len()],
             projects: BinaryHeap::new(),
         };
-        let mut order = Self { with_quota_reserved, resources: [GPU, CPU].map(empty), last: None };
+        let mut order = Self {
+            with_quota_reserved,
+            resources: [GPU, CPU].map(empty_queue),
+            last_yielded: None,
+        };
+
         for entry in entries {
             let charge = accounts.charges[entry.demand];
-            let own = &mut order.resources[charge.resource].by_user[charge.user];
-            match with_quota_reserved.contains(&entry.demand) {
-                true => own.push_front(entry),
-                false => own.push_back(entry),
+            let user_queue = &mut order.resources[charge.resource].by_user[charge.user];
+            if with_quota_reserved.contains(&entry.demand) {
+                user_queue.push_front(entry);
+            } else {
+                user_queue.push_back(entry);
             }
         }
+
         for resource in [GPU, CPU] {
-            (0..accounts.users.len()).for_each(|user| order.enter_user(accounts, user, resource));
+            (0..accounts.users.len()).for_each(|user| order.enqueue_user(accounts, user, resource));
             (0..accounts.projects.len())
-                .for_each(|one| order.enter_project(accounts, one, resource));
+                .for_each(|project| order.enqueue_project(accounts, project, resource));
         }
         order
     }
 
     pub(crate) fn next(&mut self, accounts: &FairAccounts<'_>) -> Option<QueueEntry> {
-        if let Some((user, resource)) = self.last.take() {
-            self.enter_user(accounts, user, resource);
-            self.enter_project(accounts, accounts.users[user].project, resource);
+        if let Some((user, resource)) = self.last_yielded.take() {
+            self.enqueue_user(accounts, user, resource);
+            self.enqueue_project(accounts, accounts.users[user].project, resource);
         }
-        let first = |resource: usize| self.resources[resource].projects.peek().map(|key| key.0);
-        let resource = match (first(GPU), first(CPU)) {
+
+        let first_key = |resource: usize| self.resources[resource].projects.peek().map(|key| key.0);
+        let resource = match (first_key(GPU), first_key(CPU)) {
             (Some(gpu), Some(cpu)) if self.is_cpu_first(accounts, gpu, cpu) => CPU,
             (Some(_), _) => GPU,
             (None, _) => CPU,
         };
+
         let waiting = &mut self.resources[resource];
-        let Reverse(TurnKey { user, .. }) = waiting.projects.pop()?;
-        self.last = Some((user, resource));
+        let Reverse(OrderKey { user, .. }) = waiting.projects.pop()?;
+        self.last_yielded = Some((user, resource));
         waiting.by_user[user].pop_front()
     }
 
     /// Compares the next demand with GPUs and the next one without. Of two users, the one who holds
     /// the smaller part of their share goes first.
-    fn is_cpu_first(&self, accounts: &FairAccounts<'_>, gpu: TurnKey, cpu: TurnKey) -> bool {
-        let position = |key: TurnKey, resource: usize| {
+    fn is_cpu_first(&self, accounts: &FairAccounts<'_>, gpu: OrderKey, cpu: OrderKey) -> bool {
+        let position = |key: OrderKey, resource: usize| {
             self.resources[resource].by_user[key.user].front().map(|entry| entry.position)
         };
         if gpu.user == cpu.user {
             return position(cpu, CPU) < position(gpu, GPU);
         }
-        let key = |key: TurnKey, resource: usize| {
+
+        let key = |key: OrderKey, resource: usize| {
             let share = accounts.users[key.user].shares[resource];
-            let used = share.held.saturating_mul(1_000_000) / share.entitled.max(1);
-            (key.rank, used, key.since_ms)
+            let share_used = share.held.saturating_mul(1_000_000) / share.entitled.max(1);
+            (key.rank, share_used, key.since_ms)
         };
         key(cpu, CPU) < key(gpu, GPU)
     }
 
-    fn enter_user(&mut self, accounts: &FairAccounts<'_>, user: usize, resource: usize) {
+    fn enqueue_user(&mut self, accounts: &FairAccounts<'_>, user: usize, resource: usize) {
         let waiting = &mut self.resources[resource];
         let Some(&QueueEntry { demand, .. }) = waiting.by_user[user].front() else { return };
-        waiting.users[accounts.users[user].project].push(Reverse(TurnKey {
+        waiting.users[accounts.users[user].project].push(Reverse(OrderKey {
             lacks_quota_reservation: !self.with_quota_reserved.contains(&demand),
             rank: accounts.rank(demand),
             score: accounts.user_score(user, resource),
             since_ms: accounts.charges[demand].since_ms,
-            by_name: accounts.users[user].by_name,
+            name_order: accounts.users[user].name_order,
             user,
         }));
     }
 
-    fn enter_project(&mut self, accounts: &FairAccounts<'_>, project: usize, resource: usize) {
+    fn enqueue_project(&mut self, accounts: &FairAccounts<'_>, project: usize, resource: usize) {
         let waiting = &mut self.resources[resource];
         if let Some(Reverse(next)) = waiting.users[project].pop() {
             let score = accounts.project_score(project, resource);
-            waiting.projects.push(Reverse(TurnKey {
+            waiting.projects.push(Reverse(OrderKey {
                 lacks_quota_reservation: true,
                 score,
                 ..next

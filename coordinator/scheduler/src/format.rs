@@ -34,7 +34,7 @@ pub(crate) fn label((key, values): (&String, &BTreeSet<String>)) -> String {
 pub(crate) fn list(parts: &[String]) -> String {
     match parts {
         [] => String::new(),
-        [one] => one.clone(),
+        [only] => only.clone(),
         [head @ .., last] => format!("{} and {last}", head.join(", ")),
     }
 }

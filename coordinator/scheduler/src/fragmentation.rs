@@ -1,10 +1,10 @@
 //! Estimates how much of a node's free GPU capacity the typical workload could not use.
 //!
 //! This is the expected fragmentation of Weng et al., "Beware of Fragmentation", USENIX ATC 2023.
-//! For one request, a node's free capacity is lost entirely if the request does not fit on the node.
-//! Otherwise the devices that are unsuitable or too full are lost. The paper looks only at the next
-//! worker. Here, capacity that further workers could not reach for lack of CPU or memory counts
-//! half, so a node's CPUs are spared before the last of them are at stake.
+//! For one request, a node's free capacity is lost entirely if the request does not fit on the
+//! node. Otherwise the devices that are unsuitable or too full are lost. The paper looks only at
+//! the next worker. Here, capacity that further workers could not reach for lack of CPU or memory
+//! counts half, so a node's CPUs are spared before the last of them are at stake.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -57,33 +57,35 @@ pub(crate) struct FreeCapacity {
 }
 
 impl FreeCapacity {
-    pub(crate) fn of(node: &NodeState<'_>) -> Self {
+    pub(crate) fn from_node(node: &NodeState<'_>) -> Self {
         let devices = node.devices.iter().map(|device| (device.kind, device.free())).collect();
         Self { cpu: node.cpu_free, memory: node.memory_free, devices }
     }
 }
 
 impl TypicalWorkload {
-    /// Builds the workload from the running workers and from `counted`, which yields each class of
-    /// waiting demands with its number of members.
+    /// Builds the workload from the running workers and from `class_sizes`, which yields each class
+    /// of waiting demands with its number of members.
     pub(crate) fn new<'c>(
         view: &ClusterView<'_>,
-        counted: impl Iterator<Item = (&'c DemandClass, usize)>,
+        class_sizes: impl Iterator<Item = (&'c DemandClass, usize)>,
     ) -> Self {
-        let waiting = most_common(counted.filter(|(class, _)| class.devices > 0));
+        let waiting = most_common(class_sizes.filter(|(class, _)| class.device_count > 0));
         let waiting = waiting.into_iter().map(|(class, count)| {
-            ((DeviceRequest::of_class(view, class), class.cpu, class.memory), count)
+            ((DeviceRequest::from_class(view, class), class.cpu, class.memory), count)
         });
-        let running = view.running.iter().filter(|one| one.resources.gpu.count > 0);
-        let running = most_common(running.map(|one| (one, one.count)));
-        let running = running.into_iter().map(|(one, count)| {
-            let (cpu, memory) = (one.resources.cpu.get(), one.resources.memory.get());
-            ((DeviceRequest::of_running(view, one), cpu, memory), count)
+        let running = view.running.iter().filter(|workers| workers.resources.gpu.count > 0);
+        let running = most_common(running.map(|workers| (workers, workers.count)));
+        let running = running.into_iter().map(|(workers, count)| {
+            let (cpu, memory) = (workers.resources.cpu.get(), workers.resources.memory.get());
+            ((DeviceRequest::from_running(view, workers), cpu, memory), count)
         });
+
         let mut counts = BTreeMap::new();
         for (request, count) in waiting.chain(running) {
             *counts.entry(request).or_insert(0) += count;
         }
+
         let mut requests: BTreeMap<_, Vec<HostRequest>> = BTreeMap::new();
         let mut total = 0;
         for ((devices, cpu, memory), count) in most_common(counts.into_iter()) {
@@ -91,11 +93,12 @@ impl TypicalWorkload {
             total += workers;
             requests.entry(devices).or_default().push(HostRequest { cpu, memory, workers });
         }
+
         let group = |(devices, hosts): (_, Vec<HostRequest>)| {
-            let largest = hosts.iter().fold(HostRequest::default(), |all, one| HostRequest {
-                cpu: all.cpu.max(one.cpu),
-                memory: all.memory.max(one.memory),
-                workers: all.workers + one.workers,
+            let largest = hosts.iter().fold(HostRequest::default(), |combined, host| HostRequest {
+                cpu: combined.cpu.max(host.cpu),
+                memory: combined.memory.max(host.memory),
+                workers: combined.workers + host.workers,
             });
             RequestGroup { devices, hosts, largest }
         };
@@ -108,66 +111,70 @@ impl TypicalWorkload {
         if total == 0 || self.workers == 0 {
             return 0;
         }
+
+        // In half thousandths, because unreachable capacity counts half.
         let mut usable_halves = 0;
         for RequestGroup { devices, hosts, largest } in &self.requests {
             let Some((usable, per_worker)) = devices.usable(free) else { continue };
             let slots = usable.div_ceil(per_worker);
             // Fast path: CPU and memory limit no request of the group.
-            if largest.how_many(free, slots) == slots {
+            if largest.workers_that_fit(free, slots) == slots {
                 usable_halves += largest.workers * 2 * usable as i64;
                 continue;
             }
+
             for host in hosts {
                 if host.cpu <= free.cpu && host.memory <= free.memory {
-                    let reachable = usable.min(host.how_many(free, slots) * per_worker);
+                    let reachable = usable.min(host.workers_that_fit(free, slots) * per_worker);
                     usable_halves += host.workers * (usable + reachable) as i64;
                 }
             }
         }
+
         total * 1_000 - usable_halves * 500 / self.workers
     }
 }
 
 impl DeviceRequest {
-    fn of_class(view: &ClusterView<'_>, class: &DemandClass) -> Self {
-        let thousandths = view.examples.iter().enumerate().map(|(kind, device)| {
+    fn from_class(view: &ClusterView<'_>, class: &DemandClass) -> Self {
+        let thousandths = view.kind_examples.iter().enumerate().map(|(kind, device)| {
             let device = DeviceState::new(device, kind);
             class.suits(&device).then(|| class.part_of(&device))
         });
-        Self { count: class.devices, thousandths: thousandths.collect() }
+        Self { count: class.device_count, thousandths: thousandths.collect() }
     }
 
-    fn of_running(view: &ClusterView<'_>, running: &RunningWorkers) -> Self {
-        let (gpu, wanted) = (&running.resources.gpu, DeviceFilter::new(&running.resources));
-        let kinds = view.examples.iter();
+    fn from_running(view: &ClusterView<'_>, running: &RunningWorkers) -> Self {
+        let gpu = &running.resources.gpu;
+        let filter = DeviceFilter::new(&running.resources);
+        let kinds = view.kind_examples.iter();
         let thousandths =
-            kinds.map(|device| wanted.suits(device).then(|| gpu.thousandths_of(device.memory)));
+            kinds.map(|device| filter.suits(device).then(|| gpu.thousandths_of(device.memory)));
         Self { count: gpu.count as usize, thousandths: thousandths.collect() }
     }
 
     /// Returns the free thousandths of the devices that can take the request, and the
     /// thousandths that one worker takes. Returns `None` if too few devices can.
     fn usable(&self, free: &FreeCapacity) -> Option<(u64, u64)> {
-        let (mut count, mut usable, mut largest) = (0, 0, 1);
+        let (mut count, mut usable, mut largest_share) = (0, 0, 1);
         for &(kind, part) in &free.devices {
-            if let Some(wanted) = self.thousandths[kind].filter(|&wanted| wanted <= part) {
+            if let Some(needed) = self.thousandths[kind].filter(|&needed| needed <= part) {
                 count += 1;
                 usable += u64::from(part);
-                largest = largest.max(wanted);
+                largest_share = largest_share.max(needed);
             }
         }
-        (count >= self.count).then(|| (usable, u64::from(largest) * self.count as u64))
+        (count >= self.count).then(|| (usable, u64::from(largest_share) * self.count as u64))
     }
 }
 
 impl HostRequest {
-    /// Returns how many such workers the free CPU and memory could hold, up to `most`.
-    fn how_many(&self, free: &FreeCapacity, most: u64) -> u64 {
-        let limit = |most: u64, free: u64, each: u64| match each.saturating_mul(most) <= free {
-            true => most,
-            false => free / each,
+    /// Returns how many such workers the free CPU and memory could hold, up to `limit`.
+    fn workers_that_fit(&self, free: &FreeCapacity, limit: u64) -> u64 {
+        let cap = |count: u64, free: u64, per_worker: u64| {
+            if per_worker.saturating_mul(count) <= free { count } else { free / per_worker }
         };
-        limit(limit(most, free.cpu, self.cpu), free.memory, self.memory)
+        cap(cap(limit, free.cpu, self.cpu), free.memory, self.memory)
     }
 }
 

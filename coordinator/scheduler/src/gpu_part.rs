@@ -2,7 +2,7 @@
 
 use runyard_types::{GpuRequest, GpuShare, WHOLE_GPU};
 
-use crate::constraints::{accepts_mig, holds_part};
+use crate::constraints::{accepts_mig, provides_part};
 use crate::view::{ClusterView, DeviceState};
 
 /// The form in which a class of demands takes its devices. Vectors are indexed by device kind.
@@ -15,27 +15,28 @@ pub(crate) enum GpuPart {
     /// A share of a GPU.
     Share {
         share: GpuShare,
-        /// The size of the share on each kind, or `None` if the kind is too small or a MIG instance.
+        /// The size of the share on each kind, or `None` if the kind is too small or a MIG
+        /// instance.
         thousandths: Vec<Option<u32>>,
         /// Whether the worker must have the device to itself, and so takes all of it. Workers on
         /// one device are not isolated, so this applies to code from a fork.
-        is_alone: bool,
+        is_exclusive: bool,
     },
 }
 
 impl GpuPart {
-    pub(crate) fn new(gpu: &GpuRequest, is_alone: bool, view: &ClusterView<'_>) -> Self {
-        let kinds = view.examples.iter();
+    pub(crate) fn new(gpu: &GpuRequest, is_exclusive: bool, view: &ClusterView<'_>) -> Self {
+        let kinds = view.kind_examples.iter();
         match gpu.share {
             _ if gpu.count == 0 => Self::Whole,
             Some(share) => {
                 let sizes = kinds.map(|device| {
-                    holds_part(gpu, device).then(|| share.thousandths_of(device.memory))
+                    provides_part(gpu, device).then(|| share.thousandths_of(device.memory))
                 });
-                Self::Share { share, thousandths: sizes.collect(), is_alone }
+                Self::Share { share, thousandths: sizes.collect(), is_exclusive }
             }
             None if gpu.mig.is_some() => {
-                Self::Instance(kinds.map(|device| holds_part(gpu, device)).collect())
+                Self::Instance(kinds.map(|device| provides_part(gpu, device)).collect())
             }
             None => Self::Whole,
         }
@@ -53,15 +54,15 @@ impl GpuPart {
     /// Returns the request's share if the worker may have neighbours on its device.
     pub(crate) fn shared(&self) -> Option<GpuShare> {
         match self {
-            Self::Share { share, is_alone: false, .. } => Some(*share),
+            Self::Share { share, is_exclusive: false, .. } => Some(*share),
             Self::Whole | Self::Instance(_) | Self::Share { .. } => None,
         }
     }
 
     /// Returns the thousandths that a worker takes of a suitable device.
-    pub(crate) fn of(&self, device: &DeviceState<'_>) -> u32 {
+    pub(crate) fn thousandths_of(&self, device: &DeviceState<'_>) -> u32 {
         match self {
-            Self::Share { thousandths, is_alone: false, .. } => {
+            Self::Share { thousandths, is_exclusive: false, .. } => {
                 thousandths[device.kind].unwrap_or(WHOLE_GPU)
             }
             Self::Whole | Self::Instance(_) | Self::Share { .. } => WHOLE_GPU,
@@ -71,7 +72,7 @@ impl GpuPart {
     /// Returns the fewest thousandths that a worker takes of a device of any kind.
     pub(crate) fn smallest(&self) -> u32 {
         match self {
-            Self::Share { thousandths, is_alone: false, .. } => {
+            Self::Share { thousandths, is_exclusive: false, .. } => {
                 thousandths.iter().flatten().copied().min().unwrap_or(WHOLE_GPU)
             }
             Self::Whole | Self::Instance(_) | Self::Share { .. } => WHOLE_GPU,

@@ -17,18 +17,18 @@ const HOLDERS_MAX: usize = 8;
 /// Returns the workers and the demands of this pass that hold a device or shares of it.
 pub(crate) fn device_holders(
     pass: &SchedulingPass<'_>,
-    number: usize,
-    place: usize,
+    node_index: usize,
+    device_index: usize,
 ) -> Vec<String> {
-    let node = &pass.view.nodes[number];
-    let device = &node.devices[place];
+    let node = &pass.view.nodes[node_index];
+    let device = &node.devices[device_index];
     match device.holder {
         DeviceOccupant::Worker(holder) => vec![holder.to_owned()],
         DeviceOccupant::Demand(demand) => vec![pass.queue[demand].key.to_string()],
         DeviceOccupant::Shared => {
-            let given = node.given_shares.iter().filter(|(given, _)| *given == place);
-            let given = given.map(|&(_, demand)| pass.queue[demand].key.to_string());
-            device.shares.iter().map(|share| share.holder.clone()).chain(given).collect()
+            let placed = node.placed_shares.iter().filter(|(index, _)| *index == device_index);
+            let placed = placed.map(|&(_, demand)| pass.queue[demand].key.to_string());
+            device.shares.iter().map(|share| share.holder.clone()).chain(placed).collect()
         }
         DeviceOccupant::Nobody | DeviceOccupant::Withheld(_) => Vec::new(),
     }
@@ -38,57 +38,63 @@ pub(crate) fn device_holders(
 /// Returns `None` if none of them is shared.
 pub(crate) fn emptiest_shared(
     pass: &SchedulingPass<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
 ) -> Option<u32> {
-    let devices = pass.view.nodes[number].devices.iter();
-    let shared = devices.filter(|one| one.holder == DeviceOccupant::Shared && class.suits(one));
+    let devices = pass.view.nodes[node_index].devices.iter();
+    let shared =
+        devices.filter(|device| device.holder == DeviceOccupant::Shared && class.suits(device));
     shared.map(|device| device.free()).max()
 }
 
-/// Adds the names that explain `blocker` on the node to `to`, until it is full.
+/// Adds the names that explain `blocker` on the node to `names`, until it is full.
 pub(crate) fn add_holders(
     pass: &SchedulingPass<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
     blocker: Option<Blocker>,
-    to: &mut BTreeSet<String>,
+    names: &mut BTreeSet<String>,
 ) {
-    if to.len() >= HOLDERS_MAX {
+    if names.len() >= HOLDERS_MAX {
         return;
     }
-    let node = &pass.view.nodes[number];
+
+    let node = &pass.view.nodes[node_index];
     let mut add = |text: &dyn fmt::Display| {
-        if to.len() < HOLDERS_MAX {
-            to.insert(text.to_string());
+        if names.len() < HOLDERS_MAX {
+            names.insert(text.to_string());
         }
     };
+
     let suitable = node.devices.iter().enumerate().filter(|(_, device)| class.suits(device));
     match blocker {
         Some(Blocker::DevicesBusy(_) | Blocker::SharesBusy(_)) => {
-            let holders = suitable.flat_map(|(place, _)| device_holders(pass, number, place));
+            let holders = suitable
+                .flat_map(|(device_index, _)| device_holders(pass, node_index, device_index));
             holders.for_each(|holder| add(&holder));
         }
         Some(Blocker::DevicesWithheld(_)) => {
             for (_, device) in suitable {
-                if let DeviceOccupant::Withheld(why) = device.holder {
-                    add(&why);
+                if let DeviceOccupant::Withheld(reason) = device.holder {
+                    add(&reason);
                 }
             }
         }
         Some(Blocker::MigProfile) => {
             let instances = node.devices.iter().filter(|device| device.is_mig_instance);
-            let profiles = instances.filter_map(|one| mig_profile(pass.view.kinds[one.kind].0));
+            let profiles =
+                instances.filter_map(|device| mig_profile(pass.view.kinds[device.kind].0));
             profiles.for_each(|profile| add(&profile));
         }
         Some(Blocker::CpuBusy(_) | Blocker::MemoryBusy(_)) => {
-            let cpu = matches!(blocker, Some(Blocker::CpuBusy(_)));
+            let lacks_cpu = matches!(blocker, Some(Blocker::CpuBusy(_)));
             for tenant in node.tenants {
-                if if cpu { tenant.cpu.get() } else { tenant.memory.get() } > 0 {
+                let amount = if lacks_cpu { tenant.cpu.get() } else { tenant.memory.get() };
+                if amount > 0 {
                     add(&tenant.name);
                 }
             }
-            for &demand in &node.given_to {
+            for &demand in &node.placed_demands {
                 add(&pass.queue[demand].key);
             }
         }

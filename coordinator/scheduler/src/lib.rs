@@ -16,6 +16,7 @@ mod capacity_gain;
 mod class;
 mod cluster;
 mod constraints;
+mod count_reasons;
 mod demand;
 mod explain;
 mod fair_order;
@@ -33,6 +34,7 @@ mod preempt;
 mod quota;
 mod reason;
 mod reserve;
+mod schedule;
 mod score;
 mod sharing;
 mod suggestion;
@@ -48,10 +50,10 @@ pub use cluster::{
 pub use demand::{Demand, PassOptions, PreemptionBehavior};
 pub use explain::{ContendedNode, Explanation, NodeSummary, explain};
 pub use feasibility::{NodeExclusions, Unschedulable, check_ever_schedulable};
-pub use pass::schedule;
 pub use plan::{Placement, Reservation, SchedulingPlan, WaitingDemand, WorkerPlacement};
 pub use preempt::{PreemptibleAttempt, Preemption, PreemptionCost, preempt};
 pub use reason::{ReasonCount, WaitReason};
+pub use schedule::schedule;
 pub use sharing::{
     Account, AccountShare, AccountUsage, QueueMemory, ReleaseTime, ResourceShare, ResourceUse,
     RunningAllocation, SharingSnapshot,

@@ -19,45 +19,47 @@ use crate::score::{TypicalWorkload, cost_from};
 use crate::view::{ClusterView, NodeState};
 
 /// All the properties of a node that affect the placement of a class without node preferences. The
-/// room for devices is the first sort key, so that a range query skips nodes with too little.
+/// GPU capacity is the first sort key, so that a range query skips nodes with too little.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct NodeShape {
     /// The wholly free devices in thousandths or, if there are none, the largest free part of one.
-    room: u64,
+    gpu_capacity: u64,
     cpu: (u64, u64),
     memory: (u64, u64),
     networks: Vec<usize>,
     containers: bool,
     refuses_forks: bool,
     has_old_agent: bool,
-    terms: usize,
+    host_kind: usize,
     /// Each device's kind and free thousandths.
     devices: Vec<(usize, u32)>,
 }
 
 impl NodeShape {
     /// Returns the shape of `node`, or `None` if it is not open or is reserved.
-    fn of(node: &NodeState<'_>) -> Option<Self> {
-        if *node.availability != Availability::Open || node.reserved > 0 {
+    fn from_node(node: &NodeState<'_>) -> Option<Self> {
+        if *node.availability != Availability::Open || node.first_hold > 0 {
             return None;
         }
+
         let mut devices: Vec<_> =
             node.devices.iter().map(|device| (device.kind, device.free())).collect();
         // The order breaks ties between devices, which matters only if their kinds differ.
         if devices.windows(2).all(|pair| pair[0].0 == pair[1].0) {
             devices.sort_unstable();
         }
+
         let parts = || devices.iter().map(|&(_, free)| u64::from(free));
-        let whole: u64 = parts().filter(|&free| free == u64::from(WHOLE_GPU)).sum();
+        let wholly_free: u64 = parts().filter(|&free| free == u64::from(WHOLE_GPU)).sum();
         Some(Self {
-            room: whole.max(parts().max().unwrap_or(0)),
+            gpu_capacity: wholly_free.max(parts().max().unwrap_or(0)),
             cpu: (node.cpu, node.cpu_free),
             memory: (node.memory, node.memory_free),
             networks: node.networks.clone(),
             containers: node.containers,
             refuses_forks: node.refuses_forks,
             has_old_agent: node.has_old_agent,
-            terms: node.terms,
+            host_kind: node.host_kind,
             devices,
         })
     }
@@ -66,7 +68,7 @@ impl NodeShape {
 /// The nodes of one shape.
 #[derive(Default)]
 struct NodeGroup {
-    numbers: BTreeSet<usize>,
+    node_indexes: BTreeSet<usize>,
     /// The fragments of each of the nodes. The typical workload does not change during a pass.
     fragments: OnceCell<i64>,
 }
@@ -75,101 +77,116 @@ struct NodeGroup {
 /// nodes that have changed.
 #[derive(Default)]
 pub(crate) struct NodeGroups {
-    by_kind: BTreeMap<NodeShape, NodeGroup>,
+    by_shape: BTreeMap<NodeShape, NodeGroup>,
     /// The current shape of each node, by node index.
-    kinds: Vec<Option<NodeShape>>,
-    /// Number of entries of `ClusterView::touched` already processed.
-    read_to: usize,
+    shapes: Vec<Option<NodeShape>>,
+    /// Number of entries of `ClusterView::changed_nodes` already processed.
+    changes_seen: usize,
 }
 
 impl NodeGroups {
     /// Returns whether groups can be used for `class`, which requires that it treats all nodes of
     /// one shape alike.
-    pub(crate) fn serve(class: &DemandClass) -> bool {
+    pub(crate) fn supports(class: &DemandClass) -> bool {
         class.avoid_nodes.is_empty()
             && class.avoid_devices.is_empty()
-            && class.apart.is_empty()
-            && class.lack_mounts.is_empty()
-            && class.outlasts.is_empty()
-            && class.overruns.is_empty()
-            && class.bytes.is_empty()
+            && class.unreachable_nodes.is_empty()
+            && class.nodes_without_mounts.is_empty()
+            && class.ending_too_soon.is_empty()
+            && class.maintenance_too_soon.is_empty()
+            && class.cached_bytes.is_empty()
     }
 
-    /// Returns the cheapest nodes for a class that `serve` accepts. The result equals that of a
+    /// Returns the cheapest nodes for a class that `supports` accepts. The result equals that of a
     /// full scan.
     pub(crate) fn pick(
         &mut self,
         view: &ClusterView<'_>,
         class: &DemandClass,
-        typical: &TypicalWorkload,
+        workload: &TypicalWorkload,
     ) -> Option<Vec<usize>> {
         self.refresh(view);
-        let enough = NodeShape {
-            room: class.devices as u64 * u64::from(class.part.smallest()),
+
+        let smallest_shape = NodeShape {
+            gpu_capacity: class.device_count as u64 * u64::from(class.part.smallest()),
             cpu: (0, 0),
             memory: (0, 0),
             networks: Vec::new(),
             containers: false,
             refuses_forks: false,
             has_old_agent: false,
-            terms: 0,
+            host_kind: 0,
             devices: Vec::new(),
         };
-        let fitting = self.by_kind.range(enough..).filter_map(|(_, group)| {
-            let first = *group.numbers.first()?;
+        let fitting = self.by_shape.range(smallest_shape..).filter_map(|(_, group)| {
+            let first = *group.node_indexes.first()?;
             fits(view, first, class).then_some((first, group))
         });
         let mut fitting: Vec<_> = fitting.collect();
+
         // Joining a shared device always costs less than opening one, so skip pricing the rest.
         let joins = |(first, _): &(usize, _)| joins_shared_device(view, *first, class);
-        if class.gang == 1 && class.is_share() && fitting.iter().any(joins) {
+        if class.gang_size == 1 && class.is_share() && fitting.iter().any(joins) {
             fitting.retain(joins);
         }
+
         let fitting = fitting.into_iter().map(|(first, group)| {
-            let free = FreeCapacity::of(&view.nodes[first]);
-            let before = *group.fragments.get_or_init(|| typical.fragments(&free));
-            (cost_from(view, first, class, typical, free, before), first, &group.numbers)
+            let free = FreeCapacity::from_node(&view.nodes[first]);
+            let fragments_before = *group.fragments.get_or_init(|| workload.fragments(&free));
+            (
+                cost_from(view, first, class, workload, free, fragments_before),
+                first,
+                &group.node_indexes,
+            )
         });
-        if class.gang == 1 {
-            return fitting.map(|(price, first, _)| (price, first)).min().map(|(_, n)| vec![n]);
+        if class.gang_size == 1 {
+            return fitting
+                .map(|(cost, first, _)| (cost, first))
+                .min()
+                .map(|(_, index)| vec![index]);
         }
+
         let mut ranked: Vec<(i64, usize)> = fitting
-            .flat_map(|(price, _, numbers)| numbers.iter().map(move |&number| (price, number)))
+            .flat_map(|(cost, _, node_indexes)| {
+                node_indexes.iter().map(move |&node_index| (cost, node_index))
+            })
             .collect();
         ranked.sort_unstable();
-        first_gang(view, class, ranked.into_iter().map(|(_, number)| number))
+        first_gang(view, class, ranked.into_iter().map(|(_, node_index)| node_index))
     }
 
     fn refresh(&mut self, view: &ClusterView<'_>) {
-        if self.kinds.is_empty() {
-            self.kinds = vec![None; view.nodes.len()];
-            for number in 0..view.nodes.len() {
-                self.regroup_node(view, number);
+        if self.shapes.is_empty() {
+            self.shapes = vec![None; view.nodes.len()];
+            for node_index in 0..view.nodes.len() {
+                self.regroup_node(view, node_index);
             }
         } else {
-            for &number in &view.touched[self.read_to..] {
-                self.regroup_node(view, number);
+            for &node_index in &view.changed_nodes[self.changes_seen..] {
+                self.regroup_node(view, node_index);
             }
         }
-        self.read_to = view.touched.len();
+        self.changes_seen = view.changed_nodes.len();
     }
 
-    fn regroup_node(&mut self, view: &ClusterView<'_>, number: usize) {
-        let kind = NodeShape::of(&view.nodes[number]);
-        if kind == self.kinds[number] {
+    fn regroup_node(&mut self, view: &ClusterView<'_>, node_index: usize) {
+        let shape = NodeShape::from_node(&view.nodes[node_index]);
+        if shape == self.shapes[node_index] {
             return;
         }
-        if let Some(old) = self.kinds[number].take()
-            && let Some(NodeGroup { numbers, .. }) = self.by_kind.get_mut(&old)
+
+        if let Some(old_shape) = self.shapes[node_index].take()
+            && let Some(NodeGroup { node_indexes, .. }) = self.by_shape.get_mut(&old_shape)
         {
-            numbers.remove(&number);
-            if numbers.is_empty() {
-                self.by_kind.remove(&old);
+            node_indexes.remove(&node_index);
+            if node_indexes.is_empty() {
+                self.by_shape.remove(&old_shape);
             }
         }
-        if let Some(kind) = &kind {
-            self.by_kind.entry(kind.clone()).or_default().numbers.insert(number);
+
+        if let Some(shape) = &shape {
+            self.by_shape.entry(shape.clone()).or_default().node_indexes.insert(node_index);
         }
-        self.kinds[number] = kind;
+        self.shapes[node_index] = shape;
     }
 }

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use runyard_types::{ByteSize, GpuRequest, GpuShare, Resources, mig_profile};
 
-use crate::constraints::{DeviceFilter, holds_part};
+use crate::constraints::{DeviceFilter, provides_part};
 use crate::format::list;
 use crate::{ClusterSnapshot, Device};
 
 /// Returns the cause and a remedy if the share or the MIG profile is what no device provides.
-/// Returns `None` if some device provides it, or if the other requirements already exclude them all.
+/// Returns `None` if some device provides it, or if the other requirements already exclude them
+/// all.
 pub(crate) fn missing_part(
     cluster: &ClusterSnapshot,
     resources: &Resources,
@@ -19,11 +20,12 @@ pub(crate) fn missing_part(
     if let Some(profile) = &gpu.mig {
         return missing_profile(gpu, profile, devices.collect());
     }
+
     let share = gpu.share?;
-    let whole = GpuRequest { share: None, ..gpu.clone() };
-    let whole = Resources { gpu: whole, constraints: None, ..resources.clone() };
-    let wanted = DeviceFilter::new(&whole);
-    missing_share(gpu, share, devices.filter(|device| wanted.suits(device)).collect())
+    let without_share = GpuRequest { share: None, ..gpu.clone() };
+    let without_share = Resources { gpu: without_share, constraints: None, ..resources.clone() };
+    let filter = DeviceFilter::new(&without_share);
+    missing_share(gpu, share, devices.filter(|device| filter.suits(device)).collect())
 }
 
 fn missing_profile(
@@ -31,18 +33,19 @@ fn missing_profile(
     profile: &str,
     devices: Vec<&Device>,
 ) -> Option<(String, String)> {
-    if devices.is_empty() || devices.iter().any(|device| holds_part(gpu, device)) {
+    if devices.is_empty() || devices.iter().any(|device| provides_part(gpu, device)) {
         return None;
     }
-    let create = "create the instance with `nvidia-smi mig`";
+
+    let creation_hint = "create the instance with `nvidia-smi mig`";
     Some(match &profiles(&devices)[..] {
         [] => (
             format!("no node has a MIG instance, {profile} wanted"),
-            format!("request a part of a GPU with `gpu: {{ share: SIZE }}`, or {create}"),
+            format!("request a part of a GPU with `gpu: {{ share: SIZE }}`, or {creation_hint}"),
         ),
-        others => (
-            format!("no node has a MIG instance {profile}, only {}", list(others)),
-            format!("request a profile that exists, or {create}"),
+        available => (
+            format!("no node has a MIG instance {profile}, only {}", list(available)),
+            format!("request a profile that exists, or {creation_hint}"),
         ),
     })
 }
@@ -53,11 +56,12 @@ fn missing_share(
     share: GpuShare,
     devices: Vec<&Device>,
 ) -> Option<(String, String)> {
-    if devices.is_empty() || devices.iter().any(|device| holds_part(gpu, device)) {
+    if devices.is_empty() || devices.iter().any(|device| provides_part(gpu, device)) {
         return None;
     }
-    let whole = devices.iter().filter(|device| !device.is_mig_instance());
-    Some(match whole.max_by_key(|device| device.memory) {
+
+    let whole_gpus = devices.iter().filter(|device| !device.is_mig_instance());
+    Some(match whole_gpus.max_by_key(|device| device.memory) {
         Some(largest) if largest.memory == ByteSize::ZERO => (
             format!("no suitable GPU reports its memory, a share of {share} wanted"),
             "request a fraction, such as `gpu: 0.5`".to_owned(),
@@ -79,6 +83,7 @@ fn missing_share(
 /// Returns the distinct profiles of the MIG instances among `devices`.
 fn profiles(devices: &[&Device]) -> Vec<String> {
     let instances = devices.iter().filter(|device| device.is_mig_instance());
-    let profiles: BTreeSet<&str> = instances.filter_map(|one| mig_profile(&one.model)).collect();
+    let profiles: BTreeSet<&str> =
+        instances.filter_map(|device| mig_profile(&device.model)).collect();
     profiles.into_iter().map(str::to_owned).collect()
 }

@@ -13,7 +13,8 @@ pub struct SchedulingPlan {
     pub placements: Vec<Placement>,
     /// The unplaced demands, in the order in which they are expected to start.
     pub waiting: Vec<WaitingDemand>,
-    /// The reservations of the first waiting demands, and of demands whose preemption is in progress.
+    /// The reservations of the first waiting demands, and of demands whose preemption is in
+    /// progress.
     pub reservations: Vec<Reservation>,
     /// The input for [`crate::SharingSnapshot::memory`] in the next pass.
     pub memory: QueueMemory,

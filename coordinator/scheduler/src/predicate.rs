@@ -31,7 +31,7 @@ pub(crate) enum Blocker {
     Memory(u64),
     Network,
     BehindNat,
-    Apart,
+    GangUnreachable,
     Mount,
     Container,
     Fork,
@@ -39,8 +39,8 @@ pub(crate) enum Blocker {
     Arch,
     Unlabelled,
     Tainted,
-    Leaves,
-    Closes,
+    EndsTooSoon,
+    MaintenanceTooSoon,
     NotOpen,
     Reserved,
     Avoided,
@@ -55,7 +55,7 @@ pub(crate) enum Blocker {
 
 impl Blocker {
     /// Returns whether the blocker is transient, meaning that it clears when running work finishes.
-    pub(crate) fn passes(self) -> bool {
+    pub(crate) fn is_transient(self) -> bool {
         matches!(
             self,
             Self::DevicesBusy(_) | Self::SharesBusy(_) | Self::CpuBusy(_) | Self::MemoryBusy(_)
@@ -64,109 +64,128 @@ impl Blocker {
 }
 
 /// Returns whether a worker of `class` can start on the node now.
-pub(crate) fn fits(view: &ClusterView<'_>, number: usize, class: &DemandClass) -> bool {
-    let node = &view.nodes[number];
+pub(crate) fn fits(view: &ClusterView<'_>, node_index: usize, class: &DemandClass) -> bool {
+    let node = &view.nodes[node_index];
     // Fast path for the most common blockers, which are also the cheapest to check.
     if node.cpu_free < class.cpu || node.memory_free < class.memory {
         return false;
     }
-    let least = class.part.smallest();
-    if node.devices.iter().filter(|device| device.free() >= least).count() < class.devices {
+    let smallest_part = class.part.smallest();
+    if node.devices.iter().filter(|device| device.free() >= smallest_part).count()
+        < class.device_count
+    {
         return false;
     }
-    let mut clear = true;
-    visit(view, number, class, node.reserved > 0, |_| {
-        clear = false;
+
+    let mut is_unblocked = true;
+    for_each_blocker(view, node_index, class, node.first_hold > 0, |_| {
+        is_unblocked = false;
         false
     });
-    clear
+    is_unblocked
 }
 
 /// Returns all blockers on the node, persistent ones before transient ones.
 ///
-/// `behind` is the number of reservations made for demands ahead in the queue. Later reservations
-/// are ignored.
+/// `holds_ahead` is the number of reservations made for demands ahead in the queue. Later
+/// reservations are ignored.
 pub(crate) fn blockers(
     view: &ClusterView<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
-    behind: usize,
+    holds_ahead: usize,
 ) -> Vec<Blocker> {
-    let mut all = Vec::new();
-    visit(view, number, class, is_kept(view, number, behind), |blocker| {
-        all.push(blocker);
-        true
-    });
-    all
+    let mut blockers = Vec::new();
+    for_each_blocker(
+        view,
+        node_index,
+        class,
+        is_reserved_ahead(view, node_index, holds_ahead),
+        |blocker| {
+            blockers.push(blocker);
+            true
+        },
+    );
+    blockers
 }
 
 /// Returns the first of [`blockers`], under which the node is counted in wait reasons.
 pub(crate) fn first_blocker(
     view: &ClusterView<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
-    behind: usize,
+    holds_ahead: usize,
 ) -> Option<Blocker> {
     let mut first = None;
-    visit(view, number, class, is_kept(view, number, behind), |blocker| {
-        first = Some(blocker);
-        false
-    });
+    for_each_blocker(
+        view,
+        node_index,
+        class,
+        is_reserved_ahead(view, node_index, holds_ahead),
+        |blocker| {
+            first = Some(blocker);
+            false
+        },
+    );
     first
 }
 
-/// Returns whether one of the first `behind` reservations covers the node.
-fn is_kept(view: &ClusterView<'_>, number: usize, behind: usize) -> bool {
-    (1..=behind).contains(&view.nodes[number].reserved)
+/// Returns whether one of the first `holds_ahead` reservations covers the node.
+fn is_reserved_ahead(view: &ClusterView<'_>, node_index: usize, holds_ahead: usize) -> bool {
+    (1..=holds_ahead).contains(&view.nodes[node_index].first_hold)
 }
 
-/// Calls `found` for each blocker until it returns `false`.
-fn visit(
+/// Calls `on_blocker` for each blocker until it returns `false`.
+fn for_each_blocker(
     view: &ClusterView<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
-    reserved: bool,
-    mut found: impl FnMut(Blocker) -> bool,
+    is_reserved: bool,
+    mut on_blocker: impl FnMut(Blocker) -> bool,
 ) {
-    let node = &view.nodes[number];
-    let devices = DeviceFilterCounts::of(node, number, class);
-    let lasting = [
-        devices.hardware(node, class),
+    let node = &view.nodes[node_index];
+    let devices = DeviceFilterCounts::new(node, node_index, class);
+    let persistent = [
+        devices.hardware_blocker(node, class),
         (node.cpu < class.cpu).then_some(Blocker::Cpu(node.cpu)),
         (node.memory < class.memory).then_some(Blocker::Memory(node.memory)),
         class
             .network
-            .filter(|wanted| wanted.is_none_or(|wanted| !node.networks.contains(&wanted)))
+            .filter(|required| required.is_none_or(|required| !node.networks.contains(&required)))
             .map(|_| Blocker::Network),
-        (node.behind_one_nat > 0 && class.gang > node.behind_one_nat).then_some(Blocker::BehindNat),
-        class.apart.contains(&number).then_some(Blocker::Apart),
-        class.lack_mounts.contains(&number).then_some(Blocker::Mount),
+        (node.nat_group_size > 0 && class.gang_size > node.nat_group_size)
+            .then_some(Blocker::BehindNat),
+        class.unreachable_nodes.contains(&node_index).then_some(Blocker::GangUnreachable),
+        class.nodes_without_mounts.contains(&node_index).then_some(Blocker::Mount),
         (class.container && !node.containers).then_some(Blocker::Container),
         (class.fork && node.refuses_forks).then_some(Blocker::Fork),
         (class.needs_new_agent && node.has_old_agent).then_some(Blocker::OldAgent),
-        class.bars[node.terms].map(|bar| match bar {
+        class.host_mismatches[node.host_kind].map(|mismatch| match mismatch {
             HostMismatch::Arch => Blocker::Arch,
             HostMismatch::Label => Blocker::Unlabelled,
             HostMismatch::Taint => Blocker::Tainted,
         }),
-        class.outlasts.contains(&number).then_some(Blocker::Leaves),
-        class.overruns.contains(&number).then_some(Blocker::Closes),
+        class.ending_too_soon.contains(&node_index).then_some(Blocker::EndsTooSoon),
+        class.maintenance_too_soon.contains(&node_index).then_some(Blocker::MaintenanceTooSoon),
         (*node.availability != Availability::Open).then_some(Blocker::NotOpen),
-        (class.avoid_nodes.contains(&number)
-            || devices.fit >= class.devices && devices.fit - devices.avoided < class.devices)
+        (class.avoid_nodes.contains(&node_index)
+            || devices.suitable >= class.device_count
+                && devices.suitable - devices.avoided < class.device_count)
             .then_some(Blocker::Avoided),
     ];
-    let passing = [
-        devices.busy(class),
+
+    let transient = [
+        devices.busy_blocker(class),
         (node.cpu >= class.cpu && node.cpu_free < class.cpu)
             .then_some(Blocker::CpuBusy(node.cpu_free)),
         (node.memory >= class.memory && node.memory_free < class.memory)
             .then_some(Blocker::MemoryBusy(node.memory_free)),
         // A reservation is the reason only where the worker would fit without it.
-        reserved.then_some(Blocker::Reserved),
+        is_reserved.then_some(Blocker::Reserved),
     ];
-    for blocker in lasting.into_iter().chain(passing).flatten() {
-        if !found(blocker) {
+
+    for blocker in persistent.into_iter().chain(transient).flatten() {
+        if !on_blocker(blocker) {
             return;
         }
     }
@@ -181,7 +200,7 @@ struct DeviceFilterCounts {
     /// Devices that also meet the memory requirement.
     memory: usize,
     /// Devices that meet all requirements.
-    fit: usize,
+    suitable: usize,
     avoided: usize,
     /// Devices that fit, are not avoided and have enough free capacity.
     free: usize,
@@ -194,12 +213,13 @@ struct DeviceFilterCounts {
 }
 
 impl DeviceFilterCounts {
-    fn of(node: &NodeState<'_>, number: usize, class: &DemandClass) -> Self {
+    fn new(node: &NodeState<'_>, node_index: usize, class: &DemandClass) -> Self {
         let mut counts = Self::default();
-        if class.devices == 0 {
+        if class.device_count == 0 {
             return counts;
         }
-        for (place, device) in node.devices.iter().enumerate() {
+
+        for (device_index, device) in node.devices.iter().enumerate() {
             if !class.models[device.kind] {
                 continue;
             }
@@ -212,13 +232,16 @@ impl DeviceFilterCounts {
                 continue;
             }
             counts.memory += 1;
-            if !class.part.suits(device, class.devices) {
+            if !class.part.suits(device, class.device_count) {
                 let memory = (!device.is_mig_instance).then_some(device.memory);
                 counts.largest_refused = counts.largest_refused.max(memory);
                 continue;
             }
-            counts.fit += 1;
-            if !class.avoid_devices.is_empty() && class.avoid_devices.contains(&(number, place)) {
+            counts.suitable += 1;
+
+            if !class.avoid_devices.is_empty()
+                && class.avoid_devices.contains(&(node_index, device_index))
+            {
                 counts.avoided += 1;
                 continue;
             }
@@ -234,20 +257,20 @@ impl DeviceFilterCounts {
         counts
     }
 
-    fn hardware(&self, node: &NodeState<'_>, class: &DemandClass) -> Option<Blocker> {
-        if self.fit >= class.devices {
+    fn hardware_blocker(&self, node: &NodeState<'_>, class: &DemandClass) -> Option<Blocker> {
+        if self.suitable >= class.device_count {
             None
-        } else if node.devices.len() < class.devices {
+        } else if node.devices.len() < class.device_count {
             Some(Blocker::TooFewDevices(node.devices.len()))
-        } else if self.model < class.devices {
+        } else if self.model < class.device_count {
             Some(Blocker::WrongModel(self.model))
-        } else if self.versions < class.devices {
+        } else if self.versions < class.device_count {
             Some(Blocker::Versions(self.versions))
-        } else if self.memory < class.devices {
+        } else if self.memory < class.device_count {
             Some(Blocker::DeviceMemory(self.memory))
         } else {
             Some(match class.part {
-                GpuPart::Whole => Blocker::MigInstances(self.fit),
+                GpuPart::Whole => Blocker::MigInstances(self.suitable),
                 GpuPart::Instance(_) => Blocker::MigProfile,
                 GpuPart::Share { .. } => {
                     self.largest_refused.map_or(Blocker::ShareOfInstance, Blocker::ShareTooLarge)
@@ -256,14 +279,15 @@ impl DeviceFilterCounts {
         }
     }
 
-    fn busy(&self, class: &DemandClass) -> Option<Blocker> {
-        let usable = self.fit - self.avoided;
-        if self.free >= class.devices || usable < class.devices {
+    fn busy_blocker(&self, class: &DemandClass) -> Option<Blocker> {
+        let usable = self.suitable - self.avoided;
+        if self.free >= class.device_count || usable < class.device_count {
             None
-        } else if self.free + self.held >= class.devices {
-            Some(match class.is_share() {
-                true => Blocker::SharesBusy(self.largest_part),
-                false => Blocker::DevicesBusy(self.free),
+        } else if self.free + self.held >= class.device_count {
+            Some(if class.is_share() {
+                Blocker::SharesBusy(self.largest_part)
+            } else {
+                Blocker::DevicesBusy(self.free)
             })
         } else {
             Some(Blocker::DevicesWithheld(self.free))
@@ -271,10 +295,10 @@ impl DeviceFilterCounts {
     }
 }
 
-/// Returns the free part of `device` in the unit of `wanted`: thousandths or bytes.
-fn free_part(device: &DeviceState<'_>, wanted: GpuShare) -> u64 {
+/// Returns the free part of `device` in the unit of `request`: thousandths or bytes.
+fn free_part(device: &DeviceState<'_>, request: GpuShare) -> u64 {
     let free = device.free().min(WHOLE_GPU) as u16;
-    match wanted {
+    match request {
         GpuShare::Thousandths(_) => u64::from(free),
         GpuShare::Memory(_) => GpuShare::Thousandths(free).memory_of(ByteSize(device.memory)).get(),
     }
@@ -282,39 +306,40 @@ fn free_part(device: &DeviceState<'_>, wanted: GpuShare) -> u64 {
 
 /// Returns the indexes of the node's devices on which a worker of `class` would fit once
 /// `released(index)` thousandths of each are released.
-fn places_with_room(
+fn devices_with_capacity(
     node: &NodeState<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
     released: impl Fn(usize) -> u32,
 ) -> impl Iterator<Item = usize> {
-    let devices = node.devices.iter().enumerate().filter(move |&(place, device)| {
-        device.free_after(released(place)) >= class.part_of(device)
+    let devices = node.devices.iter().enumerate().filter(move |&(device_index, device)| {
+        device.free_after(released(device_index)) >= class.part_of(device)
             && class.suits(device)
-            && !class.avoid_devices.contains(&(number, place))
+            && !class.avoid_devices.contains(&(node_index, device_index))
     });
-    devices.map(|(place, _)| place)
+    devices.map(|(device_index, _)| device_index)
 }
 
 /// Counts the node's devices on which a worker of `class` would fit once `released(index)`
 /// thousandths of each are released.
-pub(crate) fn devices_with_room(
+pub(crate) fn count_devices_with_capacity(
     view: &ClusterView<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
     released: impl Fn(usize) -> u32,
 ) -> usize {
-    places_with_room(&view.nodes[number], number, class, released).count()
+    devices_with_capacity(&view.nodes[node_index], node_index, class, released).count()
 }
 
 /// Returns whether a worker of `class` fits on a device of the node that is already shared.
 pub(crate) fn joins_shared_device(
     view: &ClusterView<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
 ) -> bool {
-    let node = &view.nodes[number];
-    places_with_room(node, number, class, |_| 0).any(|place| node.devices[place].used > 0)
+    let node = &view.nodes[node_index];
+    devices_with_capacity(node, node_index, class, |_| 0)
+        .any(|device_index| node.devices[device_index].used > 0)
 }
 
 /// Chooses devices on the node for a worker of `class`. Returns fewer than requested if the worker
@@ -325,19 +350,22 @@ pub(crate) fn joins_shared_device(
 /// devices for tasks that need them.
 pub(crate) fn choose_devices(
     view: &ClusterView<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
 ) -> Vec<usize> {
-    if class.devices == 0 {
+    if class.device_count == 0 {
         return Vec::new();
     }
-    let node = &view.nodes[number];
-    let mut places: Vec<usize> = places_with_room(node, number, class, |_| 0).collect();
-    places.sort_by_key(|&place| {
-        let device = &node.devices[place];
-        let left = if device.used == 0 { WHOLE_GPU } else { device.free() - class.part_of(device) };
-        (left, device.memory)
+
+    let node = &view.nodes[node_index];
+    let mut device_indexes: Vec<usize> =
+        devices_with_capacity(node, node_index, class, |_| 0).collect();
+    device_indexes.sort_by_key(|&device_index| {
+        let device = &node.devices[device_index];
+        let remainder =
+            if device.used == 0 { WHOLE_GPU } else { device.free() - class.part_of(device) };
+        (remainder, device.memory)
     });
-    places.truncate(class.devices);
-    places
+    device_indexes.truncate(class.device_count);
+    device_indexes
 }

@@ -85,95 +85,114 @@ pub struct Preemption {
 /// Decides which demands preempt which running attempts.
 ///
 /// `cluster` must already exclude the attempts that are stopping, so that nothing is preempted for
-/// a demand that will fit once they are gone. `class` returns a demand's priority class, or
+/// a demand that will fit once they are gone. `priority_of` returns a demand's priority class, or
 /// `i32::MIN` if the demand may not preempt anything.
 pub fn preempt(
     cluster: &ClusterSnapshot,
     queue: &[Demand],
     running: &[PreemptibleAttempt],
-    class: impl Fn(&Demand) -> i32,
-    limits: &PassOptions,
+    priority_of: impl Fn(&Demand) -> i32,
+    options: &PassOptions,
 ) -> Vec<Preemption> {
-    let mut pass = SchedulingPass::run(cluster, queue, limits);
+    let mut pass = SchedulingPass::run(cluster, queue, options);
     let mut planner = PreemptionPlanner::new(&pass, running);
-    let mut hopeless = BTreeSet::new();
-    let mut served = BTreeSet::new();
-    let mut found = Vec::new();
+    let mut failed_searches = BTreeSet::new();
+    let mut satisfied = BTreeSet::new();
+    let mut preemptions = Vec::new();
+
     for unplaced in std::mem::take(&mut pass.waiting) {
-        let (demand, charge) = (&queue[unplaced.demand], pass.accounts.charges[unplaced.demand]);
-        let rank = class(demand);
+        let demand = &queue[unplaced.demand];
+        let charge = pass.accounts.charges[unplaced.demand];
+        let priority = priority_of(demand);
         let is_below_share = charge.resource == GPU
             && matches!(demand.key.parent, Parent::Stage { .. })
             && pass.accounts.is_below_share(charge.user);
-        // Freed capacity is of no use beyond the project's quota, but the trials of the project's other
-        // users can give quota back.
-        let is_over_quota = unplaced.is_over_quota || !pass.quotas.has_room(demand);
+        // Freed capacity is of no use beyond the project's quota, but the trials of the project's
+        // other users can give quota back.
+        let is_over_quota = unplaced.is_over_quota || !pass.quotas.has_capacity(demand);
         let may_claim_quota = unplaced.is_over_quota && is_below_share;
         let lacking_quota =
             may_claim_quota.then(|| pass.quotas.lacking_for_first(demand)).flatten();
-        if rank == i32::MIN || is_over_quota && lacking_quota.is_none() {
+        if priority == i32::MIN || is_over_quota && lacking_quota.is_none() {
             continue;
         }
+
         // Each preemption only reduces the capacity that can still be freed, so a search that has
         // failed would fail again. Borrowers and quota make a search apply to its demand alone.
-        let alone = (demand.has_borrowers || is_over_quota).then_some(unplaced.demand);
-        let search = (unplaced.class, rank, unplaced.behind, is_below_share, alone);
-        if hopeless.contains(&search) {
+        let only_for_demand = (demand.has_borrowers || is_over_quota).then_some(unplaced.demand);
+        let search =
+            (unplaced.class, priority, unplaced.holds_ahead, is_below_share, only_for_demand);
+        if failed_searches.contains(&search) {
             continue;
         }
-        let shape = pass.class_of(unplaced).clone();
-        let reserved = reserved_ahead(&pass, unplaced, &served);
+
+        let class = pass.class_of(unplaced).clone();
+        let reserved = reserved_ahead(&pass, unplaced, &satisfied);
         let preemptor =
-            Preemptor { task: &demand.key, shape: &shape, rank, is_below_share, reserved };
-        let cleared = match lacking_quota {
-            Some(lacking) => planner.clear_quota(&pass, &preemptor, lacking),
-            None => planner.clear(&pass, &preemptor),
+            Preemptor { task: &demand.key, class: &class, priority, is_below_share, reserved };
+        let plan = match lacking_quota {
+            Some(lacking) => planner.plan_for_quota(&pass, &preemptor, lacking),
+            None => planner.plan_for_nodes(&pass, &preemptor),
         };
-        let Some((nodes, victims)) = cleared else {
-            hopeless.insert(search);
+        let Some((nodes, victims)) = plan else {
+            failed_searches.insert(search);
             continue;
         };
+
         planner.evict(&mut pass, &victims);
-        nodes.iter().for_each(|&number| _ = pass.view.allocate(number, &shape, unplaced.demand));
-        pass.quotas.take(demand);
+        nodes
+            .iter()
+            .for_each(|&node_index| _ = pass.view.allocate(node_index, &class, unplaced.demand));
+        pass.quotas.charge(demand);
         pass.accounts.charge(unplaced.demand);
-        served.insert(unplaced.demand);
+        satisfied.insert(unplaced.demand);
+
         // Earlier preemptions may already have freed enough for this demand too.
         if !victims.is_empty() {
-            found.push(Preemption {
+            preemptions.push(Preemption {
                 task: demand.key.clone(),
-                nodes: nodes.iter().map(|&number| pass.view.nodes[number].name.clone()).collect(),
-                victims: victims.iter().map(|&one| running[one].attempt.clone()).collect(),
+                nodes: nodes
+                    .iter()
+                    .map(|&node_index| pass.view.nodes[node_index].name.clone())
+                    .collect(),
+                victims: victims.iter().map(|&victim| running[victim].attempt.clone()).collect(),
             });
         }
-        if found.len() >= PREEMPTIONS_PER_PASS_MAX {
+        if preemptions.len() >= PREEMPTIONS_PER_PASS_MAX {
             break;
         }
     }
-    found
+    preemptions
 }
 
 /// Returns what the reservations ahead of a demand leave to it on their nodes. The demands in
-/// `served` already have resources freed for them.
+/// `satisfied` already have resources freed for them.
 fn reserved_ahead(
     pass: &SchedulingPass<'_>,
     unplaced: UnplacedDemand,
-    served: &BTreeSet<usize>,
+    satisfied: &BTreeSet<usize>,
 ) -> BTreeMap<usize, NodeAccess> {
     let resource = |demand: usize| pass.accounts.charges[demand].resource;
-    let add = |sum: &mut [u64; 2], more: [u64; 2]| {
-        *sum = [0, 1].map(|at| sum[at].saturating_add(more[at]));
+    let add = |sum: &mut [u64; 2], amounts: [u64; 2]| {
+        *sum = [0, 1].map(|i| sum[i].saturating_add(amounts[i]));
     };
+
     let mut nodes = BTreeMap::new();
-    for hold in pass.holds[..unplaced.behind].iter().filter(|hold| !served.contains(&hold.demand)) {
+    for hold in
+        pass.holds[..unplaced.holds_ahead].iter().filter(|hold| !satisfied.contains(&hold.demand))
+    {
         let request = &pass.queue[hold.demand].resources;
         let is_higher = pass.queue[hold.demand].priority > pass.queue[unplaced.demand].priority;
-        let is_rival = is_higher || resource(hold.demand) == resource(unplaced.demand);
-        for node in hold.nodes.iter().filter(|_| is_higher || hold.is_lasting) {
-            let all = NodeAccess::Except { wanted: [0; 2], requested: [0; 2] };
-            match nodes.entry(node.number).or_insert(all) {
-                NodeAccess::Except { wanted, requested } if !is_rival => {
-                    add(wanted, node.wanted);
+        if !is_higher && !hold.is_lasting {
+            continue;
+        }
+
+        let competes = is_higher || resource(hold.demand) == resource(unplaced.demand);
+        for node in &hold.nodes {
+            let unrestricted = NodeAccess::Except { needed: [0; 2], requested: [0; 2] };
+            match nodes.entry(node.node_index).or_insert(unrestricted) {
+                NodeAccess::Except { needed, requested } if !competes => {
+                    add(needed, node.needed);
                     add(requested, [request.cpu.get(), request.memory.get()]);
                 }
                 access => *access = NodeAccess::Closed,

@@ -22,31 +22,36 @@ struct ProjectQuotaUsage<'a> {
     quota: GpuQuota,
     /// Additional thousandths reserved for waiting demands, which smaller demands would
     /// otherwise starve.
-    kept: u64,
+    reserved: u64,
     /// The first task for which quota was reserved.
-    kept_for: Option<&'a TaskKey>,
+    reserved_for: Option<&'a TaskKey>,
 }
 
 impl<'a> ProjectQuotaUsage<'a> {
-    fn has_room(&self, kept: u64, wanted: u64) -> bool {
-        self.quota.held.saturating_add(kept).saturating_add(wanted) <= self.quota.most
+    fn has_capacity(&self, reserved: u64, requested: u64) -> bool {
+        self.quota.held.saturating_add(reserved).saturating_add(requested) <= self.quota.most
     }
 
-    fn keep(&mut self, thousandths: u64, task: &'a TaskKey) {
-        self.kept = self.kept.saturating_add(thousandths);
-        self.kept_for = self.kept_for.or(Some(task));
+    fn reserve(&mut self, thousandths: u64, task: &'a TaskKey) {
+        self.reserved = self.reserved.saturating_add(thousandths);
+        self.reserved_for = self.reserved_for.or(Some(task));
     }
 }
 
 impl<'a> QuotaTracker<'a> {
     pub(crate) fn new(cluster: &'a ClusterSnapshot) -> Self {
-        let share = |quota: &GpuQuota| ProjectQuotaUsage { quota: *quota, kept: 0, kept_for: None };
+        let usage =
+            |quota: &GpuQuota| ProjectQuotaUsage { quota: *quota, reserved: 0, reserved_for: None };
         let projects: BTreeMap<_, _> =
-            cluster.gpu_quotas.iter().map(|(project, quota)| (project, share(quota))).collect();
+            cluster.gpu_quotas.iter().map(|(project, quota)| (project, usage(quota))).collect();
+
         let mut kinds = BTreeMap::new();
         if !projects.is_empty() {
-            for one in cluster.nodes.values().flat_map(|node| &node.devices) {
-                kinds.insert((one.memory, &one.model, &one.versions, one.is_mig_instance()), one);
+            for device in cluster.nodes.values().flat_map(|node| &node.devices) {
+                kinds.insert(
+                    (device.memory, &device.model, &device.versions, device.is_mig_instance()),
+                    device,
+                );
             }
         }
         Self { projects, devices: kinds.into_values().collect() }
@@ -54,12 +59,13 @@ impl<'a> QuotaTracker<'a> {
 
     /// Returns the thousandths that the whole gang may take. A share of memory counts as on the
     /// smallest suitable device, so that no choice of device exceeds the quota.
-    fn gpus_of(&self, demand: &Demand) -> u64 {
+    fn requested_thousandths(&self, demand: &Demand) -> u64 {
         if !matches!(demand.resources.gpu.share, Some(GpuShare::Memory(_))) {
             return demand.gpu_thousandths();
         }
-        let wanted = DeviceFilter::new(&demand.resources);
-        let smallest = self.devices.iter().find(|device| wanted.suits(device));
+
+        let filter = DeviceFilter::new(&demand.resources);
+        let smallest = self.devices.iter().find(|device| filter.suits(device));
         smallest.map_or(demand.gpu_thousandths(), |device| demand.gpu_thousandths_on(device.memory))
     }
 
@@ -68,66 +74,77 @@ impl<'a> QuotaTracker<'a> {
         if self.projects.is_empty() {
             return true;
         }
-        let wanted = self.gpus_of(demand);
-        let share = self.projects.get(&demand.key.project).filter(|_| wanted > 0);
-        share.is_none_or(|share| share.has_room(share.kept, wanted))
+
+        let requested = self.requested_thousandths(demand);
+        let usage = self.projects.get(&demand.key.project);
+        requested == 0 || usage.is_none_or(|usage| usage.has_capacity(usage.reserved, requested))
     }
 
     /// Returns whether reserving the remaining quota would help a demand that was not admitted. It
     /// helps if the quota is not already fully reserved and will suffice once everything but
     /// deployment replicas has finished.
     pub(crate) fn should_reserve_remaining_quota(&self, demand: &Demand) -> bool {
-        self.projects.get(&demand.key.project).is_some_and(|share| {
-            let GpuQuota { served, most, .. } = share.quota;
-            share.kept < most && served.saturating_add(self.gpus_of(demand)) <= most
+        self.projects.get(&demand.key.project).is_some_and(|usage| {
+            let GpuQuota { served: held_by_replicas, most: limit, .. } = usage.quota;
+            usage.reserved < limit
+                && held_by_replicas.saturating_add(self.requested_thousandths(demand)) <= limit
         })
     }
 
     /// Reserves all of the project's remaining quota for `demand`.
-    pub(crate) fn keep_rest(&mut self, demand: &'a Demand) {
-        if let Some(share) = self.projects.get_mut(&demand.key.project) {
-            share.keep(share.quota.most, &demand.key);
+    pub(crate) fn reserve_remaining(&mut self, demand: &'a Demand) {
+        if let Some(usage) = self.projects.get_mut(&demand.key.project) {
+            usage.reserve(usage.quota.most, &demand.key);
         }
     }
 
     /// Reserves the share of the quota that `demand` needs, to go with its node reservation.
-    pub(crate) fn keep(&mut self, demand: &'a Demand) {
-        let wanted = self.gpus_of(demand);
-        if let Some(share) = self.projects.get_mut(&demand.key.project).filter(|_| wanted > 0) {
-            share.keep(wanted, &demand.key);
+    pub(crate) fn reserve(&mut self, demand: &'a Demand) {
+        let requested = self.requested_thousandths(demand);
+        if requested > 0
+            && let Some(usage) = self.projects.get_mut(&demand.key.project)
+        {
+            usage.reserve(requested, &demand.key);
         }
     }
 
-    pub(crate) fn take(&mut self, demand: &Demand) {
-        let wanted = self.gpus_of(demand);
-        if let Some(share) = self.projects.get_mut(&demand.key.project) {
-            share.quota.held = share.quota.held.saturating_add(wanted);
+    pub(crate) fn charge(&mut self, demand: &Demand) {
+        let requested = self.requested_thousandths(demand);
+        if let Some(usage) = self.projects.get_mut(&demand.key.project) {
+            usage.quota.held = usage.quota.held.saturating_add(requested);
         }
     }
 
     /// Returns whether an admitted demand still fits its project's quota, given the GPUs taken
     /// since it was admitted.
-    pub(crate) fn has_room(&self, demand: &Demand) -> bool {
-        let wanted = self.gpus_of(demand);
-        let share = self.projects.get(&demand.key.project).filter(|_| wanted > 0);
-        share.is_none_or(|share| share.has_room(0, wanted))
+    pub(crate) fn has_capacity(&self, demand: &Demand) -> bool {
+        let requested = self.requested_thousandths(demand);
+        let usage = self.projects.get(&demand.key.project);
+        requested == 0 || usage.is_none_or(|usage| usage.has_capacity(0, requested))
     }
 
     /// Returns how many thousandths of its project's quota a demand lacks, if it is the first that
     /// waits for them.
     pub(crate) fn lacking_for_first(&self, demand: &Demand) -> Option<u64> {
-        let share = self.projects.get(&demand.key.project)?;
-        let needed = share.quota.held.saturating_add(self.gpus_of(demand));
-        needed.checked_sub(share.quota.most).filter(|_| share.kept_for == Some(&demand.key))
+        let usage = self.projects.get(&demand.key.project)?;
+        if usage.reserved_for != Some(&demand.key) {
+            return None;
+        }
+
+        let needed = usage.quota.held.saturating_add(self.requested_thousandths(demand));
+        needed.checked_sub(usage.quota.most)
     }
 
     /// Returns the wait reason for a demand that was not admitted.
     pub(crate) fn reason(&self, demand: &Demand) -> Option<WaitReason> {
-        let (wanted, share) = (self.gpus_of(demand), self.projects.get(&demand.key.project)?);
-        let GpuQuota { held, most, .. } = share.quota;
-        Some(match share.kept_for.filter(|_| share.has_room(0, wanted)) {
-            Some(task) => WaitReason::QuotaKept { task: task.to_string() },
-            None => WaitReason::Quota { wanted, held, most },
+        let usage = self.projects.get(&demand.key.project)?;
+        let requested = self.requested_thousandths(demand);
+        let GpuQuota { held, most: limit, .. } = usage.quota;
+        Some(match usage.reserved_for {
+            Some(task) if usage.has_capacity(0, requested) => {
+                WaitReason::QuotaKept { task: task.to_string() }
+            }
+            _ => WaitReason::Quota { wanted: requested, held, most: limit },
         })
     }
 }
@@ -142,8 +159,8 @@ impl Demand {
     fn gpu_thousandths_on(&self, device_memory: ByteSize) -> u64 {
         let gpu = &self.resources.gpu;
         // A fork's run takes the whole device.
-        let each = if self.fork { WHOLE_GPU } else { gpu.thousandths_of(device_memory) };
-        let per_node = u64::from(each.min(WHOLE_GPU)) * u64::from(gpu.count);
+        let per_device = if self.fork { WHOLE_GPU } else { gpu.thousandths_of(device_memory) };
+        let per_node = u64::from(per_device.min(WHOLE_GPU)) * u64::from(gpu.count);
         per_node.saturating_mul(u64::from(self.nodes.max(1)))
     }
 }

@@ -6,24 +6,46 @@ use runyard_types::{TaskKey, WHOLE_GPU};
 
 use crate::candidates::first_gang;
 use crate::class::DemandClass;
-use crate::predicate::{devices_with_room, first_blocker};
+use crate::predicate::{count_devices_with_capacity, first_blocker};
 use crate::view::{ClusterView, DeviceOccupant, DeviceState};
 use crate::{ReleaseTime, RunningAllocation, SharingSnapshot};
 
-/// Chooses nodes for a gang of `class`, least occupied first, among those that pass `may_be` and are
-/// blocked only by running work. Returns `None` if the gang would not fit even after all work has
-/// finished.
+/// Chooses nodes for a gang of `class`, least occupied first, among those that pass `is_allowed`
+/// and are blocked only by running work. Returns `None` if the gang would not fit even after all
+/// work has finished.
 pub(crate) fn nodes_for(
     view: &ClusterView<'_>,
     class: &DemandClass,
-    may_be: impl Fn(usize) -> bool,
+    is_allowed: impl Fn(usize) -> bool,
 ) -> Option<Vec<usize>> {
     let mut ranked: Vec<(u64, usize)> = (0..view.nodes.len())
-        .filter(|&number| may_be(number) && is_only_busy(view, number, class))
-        .map(|number| (missing(view, number, class, &NodeResources::default()), number))
+        .filter(|&node_index| is_allowed(node_index) && is_only_busy(view, node_index, class))
+        .map(|node_index| {
+            (shortfall(view, node_index, class, &NodeResources::default()), node_index)
+        })
         .collect();
     ranked.sort_unstable();
-    first_gang(view, class, ranked.into_iter().map(|(_, number)| number))
+    first_gang(view, class, ranked.into_iter().map(|(_, node_index)| node_index))
+}
+
+/// Clears the nodes to avoid, and then the devices, if the task could not run anywhere else.
+/// Failing again is better than waiting forever.
+pub(crate) fn relax_avoidance_if_infeasible(
+    view: &ClusterView<'_>,
+    mut class: DemandClass,
+) -> DemandClass {
+    let is_infeasible = |class: &DemandClass| {
+        let avoids_any = !class.avoid_nodes.is_empty() || !class.avoid_devices.is_empty();
+        avoids_any && nodes_for(view, class, |_| true).is_none()
+    };
+
+    if is_infeasible(&class) {
+        class.avoid_nodes.clear();
+        if is_infeasible(&class) {
+            class.avoid_devices.clear();
+        }
+    }
+    class
 }
 
 /// The search for the nodes of one reservation.
@@ -34,7 +56,7 @@ pub(crate) struct ReservationSearch<'s, 'a> {
     /// The task, if work that borrowed from it is running. Such work is not in its way.
     pub(crate) lender: Option<&'s TaskKey>,
     /// The nodes of the previous pass, with the least that was ever missing on each.
-    pub(crate) before: &'s BTreeMap<usize, u64>,
+    pub(crate) previous_nodes: &'s BTreeMap<usize, u64>,
 }
 
 impl ReservationSearch<'_, '_> {
@@ -43,44 +65,59 @@ impl ReservationSearch<'_, '_> {
     ///
     /// A reservation moves only to a node that is closer to fitting than its own ever was. It
     /// therefore moves a bounded number of times, and backfill does not drive it away.
-    pub(crate) fn nodes(&self, may_be: impl Fn(usize) -> bool) -> Option<Vec<(usize, u64)>> {
+    pub(crate) fn nodes(&self, is_allowed: impl Fn(usize) -> bool) -> Option<Vec<(usize, u64)>> {
         let Self { view, class, .. } = *self;
-        let rank = |number: usize| {
+        let rank = |node_index: usize| {
             let mut lent = NodeResources::default();
             if self.lender.is_some() {
-                let workers = workers_on(view, self.sharing, number).iter();
-                let borrowers = workers.filter(|one| one.borrowed_from.as_ref() == self.lender);
-                borrowers.for_each(|one| lent.add(one));
+                let workers = workers_on(view, self.sharing, node_index).iter();
+                let borrowers =
+                    workers.filter(|worker| worker.borrowed_from.as_ref() == self.lender);
+                borrowers.for_each(|worker| lent.add(worker));
             }
-            let (now, before) = (missing(view, number, class, &lent), self.before.get(&number));
-            (before.map_or(now, |&least| least.min(now)), before.is_none(), number)
+            let current = shortfall(view, node_index, class, &lent);
+            let previous = self.previous_nodes.get(&node_index);
+            (
+                previous.map_or(current, |&smallest| smallest.min(current)),
+                previous.is_none(),
+                node_index,
+            )
         };
+
         let mut ranked: Vec<(u64, bool, usize)> = (0..view.nodes.len())
-            .filter(|&number| may_be(number) && is_only_busy(view, number, class))
+            .filter(|&node_index| is_allowed(node_index) && is_only_busy(view, node_index, class))
             .map(rank)
             .collect();
         ranked.sort_unstable();
-        let beside = |staying: &[ReleaseTime]| {
-            let numbers = ranked.iter().map(|&(.., number)| number);
-            first_gang(view, class, numbers.filter(|&one| self.fits_beside(one, staying)))
+
+        let gang_beside = |staying: &[ReleaseTime]| {
+            let node_indexes = ranked.iter().map(|&(.., node_index)| node_index);
+            first_gang(view, class, node_indexes.filter(|&index| self.fits_beside(index, staying)))
         };
         // The leader keeps a serving revision while the task could fit elsewhere, so a reservation
         // counts on its end only as a last resort.
-        let gang = beside(&[ReleaseTime::Never, ReleaseTime::OnDemand])
-            .or_else(|| beside(&[ReleaseTime::Never]))?;
-        Some(gang.into_iter().map(|number| (number, rank(number).0)).collect())
+        let gang = gang_beside(&[ReleaseTime::Never, ReleaseTime::OnDemand])
+            .or_else(|| gang_beside(&[ReleaseTime::Never]))?;
+        Some(gang.into_iter().map(|node_index| (node_index, rank(node_index).0)).collect())
     }
 
     /// Returns whether a worker fits once all work has ended whose release time is not in `kinds`.
-    fn fits_beside(&self, number: usize, kinds: &[ReleaseTime]) -> bool {
+    fn fits_beside(&self, node_index: usize, kinds: &[ReleaseTime]) -> bool {
         let Self { view, class, .. } = *self;
-        let (node, mut staying) = (&view.nodes[number], NodeResources::default());
-        let workers = workers_on(view, self.sharing, number).iter();
-        workers.filter(|one| kinds.contains(&one.release)).for_each(|one| staying.add(one));
-        let others = |place: usize| node.devices[place].used.saturating_sub(staying.of(place));
+        let node = &view.nodes[node_index];
+        let mut staying = NodeResources::default();
+        let workers = workers_on(view, self.sharing, node_index).iter();
+        workers
+            .filter(|worker| kinds.contains(&worker.release))
+            .for_each(|worker| staying.add(worker));
+
+        let released_part = |device_index: usize| {
+            node.devices[device_index].used.saturating_sub(staying.thousandths_on(device_index))
+        };
         node.cpu.saturating_sub(staying.cpu) >= class.cpu
             && node.memory.saturating_sub(staying.memory) >= class.memory
-            && devices_with_room(view, number, class, others) >= class.devices
+            && count_devices_with_capacity(view, node_index, class, released_part)
+                >= class.device_count
     }
 }
 
@@ -100,74 +137,82 @@ impl NodeResources {
         self.devices.extend(&worker.devices);
     }
 
-    fn of(&self, place: usize) -> u32 {
-        let own = self.devices.iter().filter(|(device, _)| *device == place);
-        own.fold(0, |sum: u32, (_, part)| sum.saturating_add(*part))
+    fn thousandths_on(&self, device_index: usize) -> u32 {
+        let parts = self.devices.iter().filter(|(device, _)| *device == device_index);
+        parts.fold(0, |sum: u32, (_, part)| sum.saturating_add(*part))
     }
 
     /// Returns whether the node has capacity for a worker of `class` once this much is released.
-    pub(crate) fn makes_room(
+    pub(crate) fn frees_enough_for(
         &self,
         view: &ClusterView<'_>,
-        number: usize,
+        node_index: usize,
         class: &DemandClass,
     ) -> bool {
-        let node = &view.nodes[number];
+        let node = &view.nodes[node_index];
         node.cpu_free.saturating_add(self.cpu) >= class.cpu
             && node.memory_free.saturating_add(self.memory) >= class.memory
-            && devices_with_room(view, number, class, |place| self.of(place)) >= class.devices
+            && count_devices_with_capacity(view, node_index, class, |device_index| {
+                self.thousandths_on(device_index)
+            }) >= class.device_count
     }
 }
 
 pub(crate) fn workers_on<'s>(
     view: &ClusterView<'_>,
     sharing: &'s SharingSnapshot,
-    number: usize,
+    node_index: usize,
 ) -> &'s [RunningAllocation] {
-    sharing.workers.get(view.nodes[number].name).map_or(&[], Vec::as_slice)
+    sharing.workers.get(view.nodes[node_index].name).map_or(&[], Vec::as_slice)
 }
 
 /// Returns whether at most running work keeps a worker of `class` off the node.
-pub(crate) fn is_only_busy(view: &ClusterView<'_>, number: usize, class: &DemandClass) -> bool {
+pub(crate) fn is_only_busy(view: &ClusterView<'_>, node_index: usize, class: &DemandClass) -> bool {
     // Persistent blockers come first.
-    first_blocker(view, number, class, 0).is_none_or(|blocker| blocker.passes())
+    first_blocker(view, node_index, class, 0).is_none_or(|blocker| blocker.is_transient())
 }
 
 /// Returns the node's devices that a worker of `class` could use once they are free, by index.
 pub(crate) fn usable_devices<'v, 'a>(
     view: &'v ClusterView<'a>,
-    number: usize,
+    node_index: usize,
     class: &'v DemandClass,
 ) -> impl Iterator<Item = (usize, &'v DeviceState<'a>)> {
-    view.nodes[number].devices.iter().enumerate().filter(move |&(place, device)| {
+    view.nodes[node_index].devices.iter().enumerate().filter(move |&(device_index, device)| {
         class.suits(device)
             && !matches!(device.holder, DeviceOccupant::Withheld(_))
-            && !class.avoid_devices.contains(&(number, place))
+            && !class.avoid_devices.contains(&(node_index, device_index))
     })
 }
 
 /// Returns how much more than `released` must be released on the node before the worker fits, in
 /// thousandths of the request, summed over devices, CPU and memory.
-fn missing(
+fn shortfall(
     view: &ClusterView<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
     released: &NodeResources,
 ) -> u64 {
-    let node = &view.nodes[number];
-    let part = |wanted: u64, free: u64| match wanted {
+    let node = &view.nodes[node_index];
+    let missing_fraction = |requested: u64, free: u64| match requested {
         0 => 0,
-        _ => (u128::from(wanted.saturating_sub(free)) * 1_000 / u128::from(wanted)) as u64,
+        _ => (u128::from(requested.saturating_sub(free)) * 1_000 / u128::from(requested)) as u64,
     };
+
     // Each device counts with the fraction of the request that is free on it.
-    let rooms = usable_devices(view, number, class).map(|(place, device)| {
-        let wanted = class.part_of(device);
-        u64::from(device.free_after(released.of(place)).min(wanted) * WHOLE_GPU / wanted.max(1))
+    let free_parts = usable_devices(view, node_index, class).map(|(device_index, device)| {
+        let requested = class.part_of(device);
+        u64::from(
+            device.free_after(released.thousandths_on(device_index)).min(requested) * WHOLE_GPU
+                / requested.max(1),
+        )
     });
-    let mut rooms: Vec<u64> = rooms.filter(|&room| room > 0 && class.devices > 0).collect();
-    rooms.sort_unstable();
-    let free = rooms.iter().rev().take(class.devices).sum();
-    part(class.devices as u64 * u64::from(WHOLE_GPU), free)
-        + part(class.cpu, node.cpu_free.saturating_add(released.cpu))
-        + part(class.memory, node.memory_free.saturating_add(released.memory))
+    let mut free_parts: Vec<u64> =
+        free_parts.filter(|&free_part| free_part > 0 && class.device_count > 0).collect();
+    free_parts.sort_unstable();
+    let free = free_parts.iter().rev().take(class.device_count).sum();
+
+    missing_fraction(class.device_count as u64 * u64::from(WHOLE_GPU), free)
+        + missing_fraction(class.cpu, node.cpu_free.saturating_add(released.cpu))
+        + missing_fraction(class.memory, node.memory_free.saturating_add(released.memory))
 }

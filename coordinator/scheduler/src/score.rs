@@ -31,55 +31,58 @@ const DEVICE_NODE_PENALTY: i64 = 2_000;
 /// Returns the cost of placing a worker of `class` on a node that it fits.
 pub(crate) fn cost(
     view: &ClusterView<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
-    typical: &TypicalWorkload,
+    workload: &TypicalWorkload,
 ) -> i64 {
-    let free = FreeCapacity::of(&view.nodes[number]);
-    let before = typical.fragments(&free);
-    cost_from(view, number, class, typical, free, before)
+    let free = FreeCapacity::from_node(&view.nodes[node_index]);
+    let fragments_before = workload.fragments(&free);
+    cost_from(view, node_index, class, workload, free, fragments_before)
 }
 
-/// Returns [`cost`], given the node's `free` capacity and its fragments `before` the placement.
+/// Returns [`cost`], given the node's `free` capacity and its fragments before the placement.
 pub(crate) fn cost_from(
     view: &ClusterView<'_>,
-    number: usize,
+    node_index: usize,
     class: &DemandClass,
-    typical: &TypicalWorkload,
+    workload: &TypicalWorkload,
     mut free: FreeCapacity,
-    before: i64,
+    fragments_before: i64,
 ) -> i64 {
-    let node = &view.nodes[number];
+    let node = &view.nodes[node_index];
     free.cpu -= class.cpu;
     free.memory -= class.memory;
     let mut packing = 0;
-    for place in choose_devices(view, number, class) {
-        let device = &node.devices[place];
-        free.devices[place].1 -= class.part_of(device);
+    for device_index in choose_devices(view, node_index, class) {
+        let device = &node.devices[device_index];
+        free.devices[device_index].1 -= class.part_of(device);
         if class.is_share() && device.used == 0 {
             packing = OPEN_DEVICE_PENALTY;
         }
     }
-    let devices = match (class.devices, node.devices.len()) {
+
+    let device_leftover = match (class.device_count, node.devices.len()) {
         (0, 0) => 0,
         (0, _) => DEVICE_NODE_PENALTY,
         (_, total) => {
-            let left = free.devices.iter().map(|&(_, part)| u64::from(part)).sum();
-            thousandths(left, total as u64 * u64::from(WHOLE_GPU))
+            let free_thousandths = free.devices.iter().map(|&(_, part)| u64::from(part)).sum();
+            thousandths(free_thousandths, total as u64 * u64::from(WHOLE_GPU))
         }
     };
-    let leftover =
-        devices + (thousandths(free.cpu, node.cpu) + thousandths(free.memory, node.memory)) / 2;
-    let most = class.bytes.values().copied().max().unwrap_or(0);
-    let present = class.bytes.get(&number).copied().unwrap_or(0);
-    let bytes = thousandths(present, most) * BYTES_WEIGHT / 1_000;
-    let weight = if most == 0 { FRAGMENT_WEIGHT } else { FRAGMENT_WEIGHT_WITH_INPUTS };
-    packing + weight * (typical.fragments(&free) - before) / 1_000 + leftover - bytes
+    let leftover = device_leftover
+        + (thousandths(free.cpu, node.cpu) + thousandths(free.memory, node.memory)) / 2;
+
+    let most_cached = class.cached_bytes.values().copied().max().unwrap_or(0);
+    let cached_here = class.cached_bytes.get(&node_index).copied().unwrap_or(0);
+    let locality = thousandths(cached_here, most_cached) * BYTES_WEIGHT / 1_000;
+
+    let weight = if most_cached == 0 { FRAGMENT_WEIGHT } else { FRAGMENT_WEIGHT_WITH_INPUTS };
+    packing + weight * (workload.fragments(&free) - fragments_before) / 1_000 + leftover - locality
 }
 
-fn thousandths(part: u64, whole: u64) -> i64 {
-    if whole == 0 {
+fn thousandths(part: u64, total: u64) -> i64 {
+    if total == 0 {
         return 0;
     }
-    (u128::from(part.min(whole)) * 1_000 / u128::from(whole)) as i64
+    (u128::from(part.min(total)) * 1_000 / u128::from(total)) as i64
 }

@@ -68,13 +68,13 @@ pub struct QueueMemory {
     /// The reservations that last until their task starts, in order of precedence.
     pub(crate) reservations: Vec<LastingReservation>,
     /// When each recently served account last held GPUs and CPUs.
-    pub(crate) served: BTreeMap<Account, [LastServed; 2]>,
+    pub(crate) last_served: BTreeMap<Account, [LastServed; 2]>,
 }
 
 impl QueueMemory {
     /// Returns the tasks that keep their reservation only if the next pass's queue has them.
     pub fn reserved_tasks(&self) -> impl Iterator<Item = &TaskKey> {
-        self.reservations.iter().map(|one| &one.task)
+        self.reservations.iter().map(|reservation| &reservation.task)
     }
 }
 
@@ -92,7 +92,7 @@ pub(crate) enum LastServed {
     LongAgo,
     At(u64),
     /// At the end of the previous pass.
-    Still,
+    Ongoing,
 }
 
 /// A user's share of the fleet and use of it, before the placements of a pass.

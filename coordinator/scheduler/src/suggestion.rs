@@ -11,11 +11,11 @@ use runyard_types::{
 use crate::candidates::first_gang;
 use crate::class::DemandClass;
 use crate::constraints::{DeviceFilter, HostMismatch};
+use crate::count_reasons::largest_gang;
 use crate::format::{cpus, gpus};
 use crate::holders::device_holders;
 use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, blockers};
-use crate::reason::largest_gang;
 use crate::view::DeviceState;
 use crate::{Availability, Demand, PreemptionBehavior, reserve};
 
@@ -66,7 +66,7 @@ pub enum SuggestedChange {
 impl fmt::Display for SuggestedChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Uncordon { nodes } => write!(f, "uncordon {}", names(nodes)),
+            Self::Uncordon { nodes } => write!(f, "uncordon {}", join_names(nodes)),
             Self::LessCpu { to } => write!(f, "request {} or less", cpus(*to)),
             Self::LessMemory { to } => write!(f, "request {} bytes of memory or less ({to})", to.0),
             Self::AcceptModels { models } => write!(f, "accept {}", models.join(" or ")),
@@ -74,11 +74,15 @@ impl fmt::Display for SuggestedChange {
             Self::FewerNodes { to: 1 } => f.write_str("request 1 node"),
             Self::FewerNodes { to } => write!(f, "request {to} nodes"),
             Self::Timeout { to } => {
-                write!(f, "set `timeout: {}m` or less, if the task ends in that time", to.0 / MINUTE_MS)
+                write!(
+                    f,
+                    "set `timeout: {}m` or less, if the task ends in that time",
+                    to.0 / MINUTE_MS
+                )
             }
             Self::Checkpoint => f.write_str(
-                "save checkpoints (`checkpoint:`), so that the task can run until the resources are \
-                 needed and resume later",
+                "save checkpoints (`checkpoint:`), so that the task can run until the resources \
+                 are needed and resume later",
             ),
             Self::Share { thousandths } => {
                 let share = GpuMilli(u64::from(*thousandths));
@@ -88,9 +92,11 @@ impl fmt::Display for SuggestedChange {
                 let taints: Vec<&str> = taints.iter().map(Taint::as_str).collect();
                 write!(f, "add to the stage: `tolerations: [{}]`", taints.join(", "))
             }
-            Self::UpdateDriver { nodes } => write!(f, "update the GPU driver on {}", names(nodes)),
+            Self::UpdateDriver { nodes } => {
+                write!(f, "update the GPU driver on {}", join_names(nodes))
+            }
             Self::Wait { nodes, holders } => {
-                write!(f, "wait for work on {} to finish", names(nodes))?;
+                write!(f, "wait for work on {} to finish", join_names(nodes))?;
                 if !holders.is_empty() {
                     write!(f, " ({})", holders.join(", "))?;
                 }
@@ -100,44 +106,47 @@ impl fmt::Display for SuggestedChange {
     }
 }
 
-fn names(nodes: &[NodeName]) -> String {
+fn join_names(nodes: &[NodeName]) -> String {
     nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the cheapest change that would help. The candidates come from the state of the nodes after
-/// the pass, and `starts_task` decides whether one of them really lets the demand start.
+/// Returns the cheapest change that would help. The candidates come from the state of the nodes
+/// after the pass, and `starts_task` decides whether one of them really lets the demand start.
 pub(crate) fn cheapest_suggestion(
     pass: &SchedulingPass<'_>,
     unplaced: UnplacedDemand,
     starts_task: impl Fn(&SuggestedChange) -> bool,
 ) -> Option<SuggestedChange> {
-    let (class, demand) = (pass.class_of(unplaced), &pass.queue[unplaced.demand]);
+    let class = pass.class_of(unplaced);
+    let demand = &pass.queue[unplaced.demand];
     let finder = SuggestionFinder {
         pass,
         class,
         demand,
         resources: &demand.resources,
-        behind: unplaced.behind,
+        holds_ahead: unplaced.holds_ahead,
     };
-    let first = |changes: Vec<SuggestedChange>| changes.into_iter().find(&starts_task);
+
+    let first_verified = |changes: Vec<SuggestedChange>| changes.into_iter().find(&starts_task);
     if unplaced.is_over_quota {
-        return first(finder.suggest_fewer_devices());
+        return first_verified(finder.suggest_fewer_devices());
     }
+
     let verified = |change: Option<SuggestedChange>| change.filter(&starts_task);
     verified(finder.suggest_uncordon())
-        .or_else(|| first(finder.suggest_timeouts()))
+        .or_else(|| first_verified(finder.suggest_timeouts()))
         .or_else(|| verified(finder.suggest_less_cpu()))
         .or_else(|| verified(finder.suggest_less_memory()))
         .or_else(|| verified(finder.suggest_other_device_models()))
-        .or_else(|| first(finder.suggest_fewer_devices()))
+        .or_else(|| first_verified(finder.suggest_fewer_devices()))
         .or_else(|| {
             let to = largest_gang(pass, unplaced);
-            verified((to > 0 && to < class.gang).then_some(SuggestedChange::FewerNodes { to }))
+            verified((to > 0 && to < class.gang_size).then_some(SuggestedChange::FewerNodes { to }))
         })
         .or_else(|| verified(finder.suggest_checkpoint()))
-        .or_else(|| first(finder.suggest_shares()))
+        .or_else(|| first_verified(finder.suggest_shares()))
         .or_else(|| verified(finder.suggest_toleration()))
-        .or_else(|| finder.wait())
+        .or_else(|| finder.suggest_waiting())
         .or_else(|| finder.suggest_driver_update())
 }
 
@@ -146,75 +155,83 @@ struct SuggestionFinder<'f, 'p> {
     class: &'f DemandClass,
     demand: &'f Demand,
     resources: &'f Resources,
-    behind: usize,
+    holds_ahead: usize,
 }
 
 impl SuggestionFinder<'_, '_> {
-    fn blockers(&self, number: usize, class: &DemandClass) -> Vec<Blocker> {
-        blockers(&self.pass.view, number, class, self.behind)
+    fn blockers(&self, node_index: usize, class: &DemandClass) -> Vec<Blocker> {
+        blockers(&self.pass.view, node_index, class, self.holds_ahead)
     }
 
-    fn gang(&self, class: &DemandClass, fits: impl Fn(usize) -> bool) -> Option<Vec<usize>> {
-        let numbers = (0..self.pass.view.nodes.len()).filter(|&number| fits(number));
-        first_gang(&self.pass.view, class, numbers)
+    fn find_gang(&self, class: &DemandClass, fits: impl Fn(usize) -> bool) -> Option<Vec<usize>> {
+        let node_indexes = (0..self.pass.view.nodes.len()).filter(|&node_index| fits(node_index));
+        first_gang(&self.pass.view, class, node_indexes)
     }
 
     fn suggest_uncordon(&self) -> Option<SuggestedChange> {
-        let cordoned = |number: usize| {
-            let node = &self.pass.view.nodes[number];
+        let is_cordoned = |node_index: usize| {
+            let node = &self.pass.view.nodes[node_index];
             matches!(node.availability, Availability::Cordoned(_))
         };
-        let gang = self.gang(self.class, |number| match self.blockers(number, self.class)[..] {
-            [] => true,
-            [Blocker::NotOpen] => cordoned(number),
-            _ => false,
+        let gang = self.find_gang(self.class, |node_index| {
+            match self.blockers(node_index, self.class)[..] {
+                [] => true,
+                [Blocker::NotOpen] => is_cordoned(node_index),
+                _ => false,
+            }
         })?;
         Some(SuggestedChange::Uncordon {
-            nodes: self.names(gang.into_iter().filter(|&n| cordoned(n))),
+            nodes: self.node_names(gang.into_iter().filter(|&index| is_cordoned(index))),
         })
     }
 
     fn suggest_less_cpu(&self) -> Option<SuggestedChange> {
-        let without = DemandClass { cpu: 0, ..self.class.clone() };
-        let to = self
-            .largest_schedulable_amount(&without, |number| self.pass.view.nodes[number].cpu_free)?;
+        let zeroed_class = DemandClass { cpu: 0, ..self.class.clone() };
+        let to = self.largest_schedulable_amount(&zeroed_class, |node_index| {
+            self.pass.view.nodes[node_index].cpu_free
+        })?;
         (to < self.class.cpu).then_some(SuggestedChange::LessCpu { to: CpuMilli(to) })
     }
 
     fn suggest_less_memory(&self) -> Option<SuggestedChange> {
-        let without = DemandClass { memory: 0, ..self.class.clone() };
-        let to = self.largest_schedulable_amount(&without, |number| {
-            self.pass.view.nodes[number].memory_free
+        let zeroed_class = DemandClass { memory: 0, ..self.class.clone() };
+        let to = self.largest_schedulable_amount(&zeroed_class, |node_index| {
+            self.pass.view.nodes[node_index].memory_free
         })?;
         (to < self.class.memory).then_some(SuggestedChange::LessMemory { to: ByteSize(to) })
     }
 
     /// Returns the largest per-node amount of a resource with which the gang could start now.
-    /// `free` gives a node's free amount, and `without` is the class with that request set to zero.
+    /// `free` gives a node's free amount, and `zeroed_class` is the class with that request set to
+    /// zero.
     fn largest_schedulable_amount(
         &self,
-        without: &DemandClass,
+        zeroed_class: &DemandClass,
         free: impl Fn(usize) -> u64,
     ) -> Option<u64> {
         let mut ranked: Vec<usize> = (0..self.pass.view.nodes.len())
-            .filter(|&number| free(number) > 0 && self.blockers(number, without).is_empty())
+            .filter(|&node_index| {
+                free(node_index) > 0 && self.blockers(node_index, zeroed_class).is_empty()
+            })
             .collect();
-        ranked.sort_by_key(|&number| std::cmp::Reverse(free(number)));
-        let gang = first_gang(&self.pass.view, without, ranked.into_iter())?;
+        ranked.sort_by_key(|&node_index| std::cmp::Reverse(free(node_index)));
+        let gang = first_gang(&self.pass.view, zeroed_class, ranked.into_iter())?;
         gang.into_iter().map(free).min()
     }
 
     fn suggest_other_device_models(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
-        let any = DemandClass { models: vec![true; view.kinds.len()], ..self.class.clone() };
-        if self.class.devices == 0 || any.models == self.class.models {
+        let any_model = DemandClass { models: vec![true; view.kinds.len()], ..self.class.clone() };
+        if self.class.device_count == 0 || any_model.models == self.class.models {
             return None;
         }
-        let gang = self.gang(&any, |number| self.blockers(number, &any).is_empty())?;
-        let devices = gang.iter().flat_map(|&number| &view.nodes[number].devices);
+
+        let gang = self
+            .find_gang(&any_model, |node_index| self.blockers(node_index, &any_model).is_empty())?;
+        let devices = gang.iter().flat_map(|&node_index| &view.nodes[node_index].devices);
         let models: BTreeSet<&str> = devices
             .filter(|device| {
-                device.free() >= any.part_of(device) && !self.class.models[device.kind]
+                device.free() >= any_model.part_of(device) && !self.class.models[device.kind]
             })
             .map(|device| view.kinds[device.kind].0)
             .collect();
@@ -226,23 +243,33 @@ impl SuggestionFinder<'_, '_> {
     /// Returns whether the gang would fit if nothing were reserved. A reservation may leave enough
     /// for it, which only a pass can tell.
     fn fits_unreserved(&self, class: &DemandClass) -> bool {
-        self.gang(class, |number| blockers(&self.pass.view, number, class, 0).is_empty()).is_some()
+        self.find_gang(class, |node_index| {
+            blockers(&self.pass.view, node_index, class, 0).is_empty()
+        })
+        .is_some()
     }
 
     fn suggest_fewer_devices(&self) -> Vec<SuggestedChange> {
-        let most = self.pass.view.nodes.iter().map(|node| node.devices.len()).max().unwrap_or(0);
-        let fits =
-            |&to: &usize| self.fits_unreserved(&DemandClass { devices: to, ..self.class.clone() });
-        let counts = (1..self.class.devices.min(most + 1)).rev().filter(fits);
+        let max_devices =
+            self.pass.view.nodes.iter().map(|node| node.devices.len()).max().unwrap_or(0);
+        let fits = |&to: &usize| {
+            self.fits_unreserved(&DemandClass { device_count: to, ..self.class.clone() })
+        };
+        let counts = (1..self.class.device_count.min(max_devices + 1)).rev().filter(fits);
         counts.take(AMOUNTS_MAX).map(|to| SuggestedChange::FewerDevices { to }).collect()
     }
 
     /// Suggests the free parts of shared GPUs, largest first.
     fn suggest_shares(&self) -> Vec<SuggestedChange> {
         let Self { class, pass, .. } = self;
-        if class.devices != 1 || class.gang != 1 || class.fork || self.resources.gpu.mig.is_some() {
+        if class.device_count != 1
+            || class.gang_size != 1
+            || class.fork
+            || self.resources.gpu.mig.is_some()
+        {
             return Vec::new();
         }
+
         let devices = pass.view.nodes.iter().flat_map(|node| node.devices.iter());
         let parts =
             devices.map(DeviceState::free).filter(|free| (SHARE_MIN..WHOLE_GPU).contains(free));
@@ -257,16 +284,18 @@ impl SuggestionFinder<'_, '_> {
     /// Suggests the timeouts that end before a reservation is due, a node's end time or its
     /// maintenance, longest first.
     fn suggest_timeouts(&self) -> Vec<SuggestedChange> {
-        if !self.is_only_a_matter_of_time() {
+        if !self.would_fit_if_brief() {
             return Vec::new();
         }
+
         let view = &self.pass.view;
-        let reserved =
-            self.pass.holds.iter().take(self.behind).filter_map(|it| it.starts_within_ms);
-        let closing = view.leaving.iter().chain(&view.closing).map(|(_, left_ms)| *left_ms);
+        let reservations_due =
+            self.pass.holds.iter().take(self.holds_ahead).filter_map(|hold| hold.starts_within_ms);
+        let node_deadlines =
+            view.end_times.iter().chain(&view.maintenance_starts).map(|(_, left_ms)| *left_ms);
         let minutes =
             |left_ms: u64| left_ms.saturating_sub(time_limit_ms(DurationMs::ZERO)) / MINUTE_MS;
-        let minutes: BTreeSet<u64> = reserved.chain(closing).map(minutes).collect();
+        let minutes: BTreeSet<u64> = reservations_due.chain(node_deadlines).map(minutes).collect();
         let timeouts = minutes.into_iter().rev().filter(|&minutes| minutes > 0).take(AMOUNTS_MAX);
         timeouts
             .map(|minutes| SuggestedChange::Timeout { to: DurationMs(minutes * MINUTE_MS) })
@@ -274,26 +303,35 @@ impl SuggestionFinder<'_, '_> {
     }
 
     fn suggest_checkpoint(&self) -> Option<SuggestedChange> {
-        (self.demand.interruption == PreemptionBehavior::Restarts
-            && self.is_only_a_matter_of_time())
-        .then_some(SuggestedChange::Checkpoint)
+        (self.demand.interruption == PreemptionBehavior::Restarts && self.would_fit_if_brief())
+            .then_some(SuggestedChange::Checkpoint)
     }
 
     /// Returns whether the demand is a stage's task that would fit if it gave its resources back at
     /// once.
-    fn is_only_a_matter_of_time(&self) -> bool {
-        let (outlasts, overruns) = (BTreeSet::new(), BTreeSet::new());
+    fn would_fit_if_brief(&self) -> bool {
+        let (ending_too_soon, maintenance_too_soon) = (BTreeSet::new(), BTreeSet::new());
         self.demand.key.run().is_some()
-            && self.fits_unreserved(&DemandClass { outlasts, overruns, ..self.class.clone() })
+            && self.fits_unreserved(&DemandClass {
+                ending_too_soon,
+                maintenance_too_soon,
+                ..self.class.clone()
+            })
     }
 
     fn suggest_toleration(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
-        let bars = self.class.bars.iter().map(|bar| bar.filter(|bar| *bar != HostMismatch::Taint));
-        let tolerant = DemandClass { bars: bars.collect(), ..self.class.clone() };
-        let gang = self.gang(&tolerant, |number| self.blockers(number, &tolerant).is_empty())?;
-        let taints = gang.iter().flat_map(|&number| {
-            view.terms[view.nodes[number].terms].untolerated_taints(self.resources)
+        let host_mismatches = self
+            .class
+            .host_mismatches
+            .iter()
+            .map(|mismatch| mismatch.filter(|mismatch| *mismatch != HostMismatch::Taint));
+        let tolerant =
+            DemandClass { host_mismatches: host_mismatches.collect(), ..self.class.clone() };
+        let gang = self
+            .find_gang(&tolerant, |node_index| self.blockers(node_index, &tolerant).is_empty())?;
+        let taints = gang.iter().flat_map(|&node_index| {
+            view.host_kinds[view.nodes[node_index].host_kind].untolerated_taints(self.resources)
         });
         let taints: BTreeSet<&Taint> = taints.collect();
         Some(SuggestedChange::Tolerate { taints: taints.into_iter().cloned().collect() })
@@ -306,41 +344,48 @@ impl SuggestionFinder<'_, '_> {
             (constraints.driver, constraints.cuda) =
                 (VersionRange::default(), VersionRange::default());
         });
-        let wanted = DeviceFilter::new(&any_driver);
-        let versions = view.kinds.iter().map(|(_, versions)| wanted.versions(versions));
+        let filter = DeviceFilter::new(&any_driver);
+        let versions = view.kinds.iter().map(|(_, versions)| filter.accepts_versions(versions));
         let updated = DemandClass { versions: versions.collect(), ..self.class.clone() };
         if updated.versions == self.class.versions {
             return None;
         }
+
         let gang = reserve::nodes_for(view, &updated, |_| true)?;
-        let is_old = |number: &usize| {
+        let has_old_driver = |node_index: &usize| {
             let suitable = |device| updated.suits(device) && !self.class.suits(device);
-            view.nodes[*number].devices.iter().any(suitable)
+            view.nodes[*node_index].devices.iter().any(suitable)
         };
-        Some(SuggestedChange::UpdateDriver { nodes: self.names(gang.into_iter().filter(is_old)) })
+        Some(SuggestedChange::UpdateDriver {
+            nodes: self.node_names(gang.into_iter().filter(has_old_driver)),
+        })
     }
 
-    fn wait(&self) -> Option<SuggestedChange> {
+    fn suggest_waiting(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
         let gang = reserve::nodes_for(view, self.class, |_| true)?;
         let mut holders = BTreeSet::new();
-        for &number in &gang {
-            let node = &view.nodes[number];
-            for place in (0..node.devices.len()).filter(|_| self.class.devices > 0) {
-                holders.extend(device_holders(self.pass, number, place));
-            }
+        for &node_index in &gang {
+            let node = &view.nodes[node_index];
             // A task that requests devices waits for the device holders. Any other task waits for
             // the holders of CPU and memory.
-            if self.class.devices == 0 {
+            if self.class.device_count == 0 {
                 holders.extend(node.tenants.iter().map(|tenant| tenant.name.clone()));
+            } else {
+                for device_index in 0..node.devices.len() {
+                    holders.extend(device_holders(self.pass, node_index, device_index));
+                }
             }
-            holders.extend(node.given_to.iter().map(|&d| self.pass.queue[d].key.to_string()));
+            holders.extend(
+                node.placed_demands.iter().map(|&demand| self.pass.queue[demand].key.to_string()),
+            );
         }
-        let nodes = self.names(gang.into_iter());
+
+        let nodes = self.node_names(gang.into_iter());
         Some(SuggestedChange::Wait { nodes, holders: holders.into_iter().collect() })
     }
 
-    fn names(&self, numbers: impl Iterator<Item = usize>) -> Vec<NodeName> {
-        numbers.map(|number| self.pass.view.nodes[number].name.clone()).collect()
+    fn node_names(&self, node_indexes: impl Iterator<Item = usize>) -> Vec<NodeName> {
+        node_indexes.map(|node_index| self.pass.view.nodes[node_index].name.clone()).collect()
     }
 }

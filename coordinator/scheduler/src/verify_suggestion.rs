@@ -10,11 +10,12 @@ use crate::{Availability, ClusterSnapshot, Demand, PassOptions, PreemptionBehavi
 pub(crate) fn starts_after_change(
     cluster: &ClusterSnapshot,
     queue: &[Demand],
-    limits: &PassOptions,
+    options: &PassOptions,
     index: usize,
     change: &SuggestedChange,
 ) -> bool {
-    let (mut queue, mut changed_cluster) = (queue.to_vec(), None);
+    let mut queue = queue.to_vec();
+    let mut changed_cluster = None;
     let demand = &mut queue[index];
     match change {
         SuggestedChange::Uncordon { nodes } => {
@@ -44,10 +45,13 @@ pub(crate) fn starts_after_change(
             demand.resources.gpu.share = Some(GpuShare::Thousandths(*thousandths));
         }
         SuggestedChange::Tolerate { taints } => {
-            demand.resources.constrain(|it| it.tolerations.extend(taints.iter().cloned()));
+            demand
+                .resources
+                .constrain(|constraints| constraints.tolerations.extend(taints.iter().cloned()));
         }
         SuggestedChange::Wait { .. } | SuggestedChange::UpdateDriver { .. } => return false,
     }
-    let pass = SchedulingPass::run(changed_cluster.as_ref().unwrap_or(cluster), &queue, limits);
+
+    let pass = SchedulingPass::run(changed_cluster.as_ref().unwrap_or(cluster), &queue, options);
     pass.placement(&queue[index].key).is_some()
 }

@@ -13,23 +13,23 @@ use crate::{
 pub(crate) struct ClusterView<'a> {
     pub(crate) nodes: Vec<NodeState<'a>>,
     /// Nodes that have an end time, as pairs of node index and remaining milliseconds.
-    pub(crate) leaving: Vec<(usize, u64)>,
+    pub(crate) end_times: Vec<(usize, u64)>,
     /// Nodes with an upcoming maintenance window, as pairs of node index and milliseconds until it
     /// starts.
-    pub(crate) closing: Vec<(usize, u64)>,
+    pub(crate) maintenance_starts: Vec<(usize, u64)>,
     /// The model and versions of each distinct kind of device. `DeviceState::kind` indexes this
     /// list. Devices of one kind also have equal memory, and are all MIG instances or none.
     pub(crate) kinds: Vec<(&'a str, &'a DeviceVersions)>,
     /// One device of each kind, in the order of `kinds`.
-    pub(crate) examples: Vec<&'a Device>,
+    pub(crate) kind_examples: Vec<&'a Device>,
     pub(crate) running: &'a [RunningWorkers],
-    /// The distinct host attributes. `NodeState::terms` indexes this list.
-    pub(crate) terms: Vec<HostAttributes<'a>>,
+    /// The distinct host attributes. `NodeState::host_kind` indexes this list.
+    pub(crate) host_kinds: Vec<HostAttributes<'a>>,
     /// The distinct network labels. `NodeState::networks` holds indexes into this list.
     pub(crate) networks: Vec<&'a str>,
     /// Append-only log of the indexes of changed nodes. Each candidate list resumes reading where
     /// it stopped.
-    pub(crate) touched: Vec<usize>,
+    pub(crate) changed_nodes: Vec<usize>,
 }
 
 pub(crate) struct NodeState<'a> {
@@ -43,23 +43,23 @@ pub(crate) struct NodeState<'a> {
     pub(crate) networks: Vec<usize>,
     /// The number of nodes behind this node's NAT, including itself. 0 if the node has a network
     /// label or is not behind NAT.
-    pub(crate) behind_one_nat: usize,
+    pub(crate) nat_group_size: usize,
     pub(crate) apart: &'a BTreeMap<String, String>,
     pub(crate) mounts: &'a [String],
     pub(crate) containers: bool,
     pub(crate) refuses_forks: bool,
     pub(crate) has_old_agent: bool,
-    pub(crate) terms: usize,
+    pub(crate) host_kind: usize,
     pub(crate) tenants: &'a [WorkerAllocation],
     /// Whether the node is being or has been freed for a waiting demand by preemption.
-    pub(crate) promised: bool,
+    pub(crate) is_promised: bool,
     /// The 1-based number of the first reservation that covers the node, or 0 if there is none.
-    pub(crate) reserved: usize,
+    pub(crate) first_hold: usize,
     /// Queue indexes of the demands that this pass placed on the node, which hold its CPU and
     /// memory.
-    pub(crate) given_to: Vec<usize>,
+    pub(crate) placed_demands: Vec<usize>,
     /// The shares that this pass allocated on the node, as pairs of device index and queue index.
-    pub(crate) given_shares: Vec<(usize, usize)>,
+    pub(crate) placed_shares: Vec<(usize, usize)>,
 }
 
 pub(crate) struct DeviceState<'a> {
@@ -76,8 +76,10 @@ pub(crate) struct DeviceState<'a> {
 
 impl<'a> DeviceState<'a> {
     pub(crate) fn new(device: &'a Device, kind: usize) -> Self {
-        let shared =
-            device.shares.iter().fold(0_u32, |sum, one| sum.saturating_add(one.thousandths.max(1)));
+        let shared = device
+            .shares
+            .iter()
+            .fold(0_u32, |sum, share| sum.saturating_add(share.thousandths.max(1)));
         let (holder, used) = match (&device.holder, &device.withheld) {
             (Some(holder), _) => (DeviceOccupant::Worker(holder), WHOLE_GPU),
             (None, Some(reason)) => (DeviceOccupant::Withheld(reason), shared),
@@ -132,31 +134,35 @@ pub(crate) enum DeviceOccupant<'a> {
 impl<'a> ClusterView<'a> {
     pub(crate) fn new(cluster: &'a ClusterSnapshot) -> Self {
         let mut kinds = Interner::default();
-        let mut examples = Vec::new();
-        let mut terms = Interner::default();
+        let mut kind_examples = Vec::new();
+        let mut host_kinds = Interner::default();
         let mut networks = Interner::default();
-        let mut behind: BTreeMap<&str, usize> = BTreeMap::new();
+
+        let mut nodes_by_nat: BTreeMap<&str, usize> = BTreeMap::new();
         for nat in cluster.nodes.values().filter_map(Node::unlabelled_nat_address) {
-            *behind.entry(nat).or_default() += 1;
+            *nodes_by_nat.entry(nat).or_default() += 1;
         }
+
         let nodes = cluster
             .nodes
             .iter()
             .map(|(name, node)| {
                 let devices = node.devices.iter().map(|device| {
                     let size = (device.memory, device.is_mig_instance());
-                    let kind = kinds.place((device.model.as_str(), &device.versions, size));
-                    if kind == examples.len() {
-                        examples.push(device);
+                    let kind = kinds.intern((device.model.as_str(), &device.versions, size));
+                    if kind == kind_examples.len() {
+                        kind_examples.push(device);
                     }
                     DeviceState::new(device, kind)
                 });
                 let devices = devices.collect();
-                let mut on: Vec<usize> =
-                    node.networks.iter().map(|n| networks.place(n.as_str())).collect();
-                if on.is_empty() {
-                    on.push(networks.place(node.implicit_network()));
+
+                let mut network_indexes: Vec<usize> =
+                    node.networks.iter().map(|label| networks.intern(label.as_str())).collect();
+                if network_indexes.is_empty() {
+                    network_indexes.push(networks.intern(node.implicit_network()));
                 }
+
                 NodeState {
                     name,
                     availability: &node.availability,
@@ -165,41 +171,44 @@ impl<'a> ClusterView<'a> {
                     cpu_free: node.cpu.saturating_sub(node.cpu_used).get(),
                     memory_free: node.memory.saturating_sub(node.memory_used).get(),
                     devices,
-                    networks: on,
-                    behind_one_nat: node.unlabelled_nat_address().map_or(0, |nat| behind[nat]),
+                    networks: network_indexes,
+                    nat_group_size: node
+                        .unlabelled_nat_address()
+                        .map_or(0, |nat| nodes_by_nat[nat]),
                     apart: &node.apart,
                     mounts: &node.mounts,
                     containers: node.containers,
                     refuses_forks: node.refuses_forks,
                     has_old_agent: node.has_old_agent,
-                    terms: terms.place(HostAttributes::of(node)),
+                    host_kind: host_kinds.intern(HostAttributes::from_node(node)),
                     tenants: &node.tenants,
-                    promised: false,
-                    reserved: 0,
-                    given_to: Vec::new(),
-                    given_shares: Vec::new(),
+                    is_promised: false,
+                    first_hold: 0,
+                    placed_demands: Vec::new(),
+                    placed_shares: Vec::new(),
                 }
             })
             .collect();
-        let times = |of: fn(&Node) -> Option<u64>| {
+
+        let nodes_with_time = |time_of: fn(&Node) -> Option<u64>| {
             let nodes = cluster.nodes.values().enumerate();
-            nodes.filter_map(|(number, node)| Some((number, of(node)?))).collect()
+            nodes.filter_map(|(node_index, node)| Some((node_index, time_of(node)?))).collect()
         };
         Self {
             nodes,
-            leaving: times(|node| node.left_ms),
-            closing: times(|node| node.closes_ms),
-            kinds: kinds.known.into_iter().map(|(model, versions, _)| (model, versions)).collect(),
-            examples,
+            end_times: nodes_with_time(|node| node.left_ms),
+            maintenance_starts: nodes_with_time(|node| node.closes_ms),
+            kinds: kinds.values.into_iter().map(|(model, versions, _)| (model, versions)).collect(),
+            kind_examples,
             running: &cluster.running,
-            terms: terms.known,
-            networks: networks.known,
-            touched: Vec::new(),
+            host_kinds: host_kinds.values,
+            networks: networks.values,
+            changed_nodes: Vec::new(),
         }
     }
 
     /// Returns the index of the node called `name`.
-    pub(crate) fn number(&self, name: &NodeName) -> Option<usize> {
+    pub(crate) fn node_index(&self, name: &NodeName) -> Option<usize> {
         // The nodes come from a `BTreeMap`, so they are sorted by name.
         self.nodes.binary_search_by(|node| node.name.cmp(name)).ok()
     }
@@ -207,26 +216,26 @@ impl<'a> ClusterView<'a> {
 
 /// Assigns the same index to equal values.
 struct Interner<T> {
-    places: BTreeMap<T, usize>,
-    known: Vec<T>,
+    indexes: BTreeMap<T, usize>,
+    values: Vec<T>,
     /// The index last returned. Consecutive values are usually equal, so this saves a lookup.
-    last: usize,
+    last_index: usize,
 }
 
 impl<T> Default for Interner<T> {
     fn default() -> Self {
-        Self { places: BTreeMap::new(), known: Vec::new(), last: 0 }
+        Self { indexes: BTreeMap::new(), values: Vec::new(), last_index: 0 }
     }
 }
 
 impl<T: Ord + Copy> Interner<T> {
-    fn place(&mut self, one: T) -> usize {
-        if self.known.get(self.last) != Some(&one) {
-            self.last = *self.places.entry(one).or_insert_with(|| {
-                self.known.push(one);
-                self.known.len() - 1
+    fn intern(&mut self, value: T) -> usize {
+        if self.values.get(self.last_index) != Some(&value) {
+            self.last_index = *self.indexes.entry(value).or_insert_with(|| {
+                self.values.push(value);
+                self.values.len() - 1
             });
         }
-        self.last
+        self.last_index
     }
 }

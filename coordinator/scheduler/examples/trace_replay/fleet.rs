@@ -6,7 +6,7 @@ use runyard_scheduler::{
 use runyard_types::WHOLE_GPU;
 
 /// Returns the unallocated thousandths of `device`.
-pub(crate) fn free(device: &Device) -> u32 {
+pub(crate) fn free_thousandths(device: &Device) -> u32 {
     match device.holder {
         Some(_) => 0,
         None => WHOLE_GPU - device.shares.iter().map(|share| share.thousandths).sum::<u32>(),
@@ -20,20 +20,23 @@ pub(crate) fn start(cluster: &mut ClusterSnapshot, demand: &Demand, worker: &Wor
     node.cpu_used.0 += resources.cpu.0;
     node.memory_used.0 += resources.memory.0;
     assert!(node.cpu_used <= node.cpu && node.memory_used <= node.memory, "host overcommitted");
+
     assert_eq!(worker.devices.len(), gpu.count as usize, "wrong number of devices");
     for uuid in &worker.devices {
-        let device = node.devices.iter_mut().find(|one| one.uuid == *uuid).expect("its device");
+        let device =
+            node.devices.iter_mut().find(|device| device.uuid == *uuid).expect("its device");
         let (holder, thousandths) = (demand.key.to_string(), gpu.thousandths_of(device.memory));
-        assert!(thousandths <= free(device), "device overcommitted");
+        assert!(thousandths <= free_thousandths(device), "device overcommitted");
         assert!(gpu.models.is_empty() || gpu.models.contains(&device.model), "wrong model");
         match gpu.share {
             Some(_) => device.shares.push(DeviceShare { holder, thousandths }),
             None => device.holder = Some(holder),
         }
     }
+
     if gpu.count > 0 {
-        match cluster.running.iter_mut().find(|known| known.resources == *resources) {
-            Some(known) => known.count += 1,
+        match cluster.running.iter_mut().find(|workers| workers.resources == *resources) {
+            Some(workers) => workers.count += 1,
             None => cluster.running.push(RunningWorkers { resources: resources.clone(), count: 1 }),
         }
     }

@@ -50,10 +50,12 @@ fn run(args: &[String]) -> Result<(), String> {
     };
     let variants = match args.get(2..) {
         None | Some([]) => VARIANTS.to_vec(),
-        Some(named) => named.iter().map(String::as_str).collect(),
+        Some(names) => names.iter().map(String::as_str).collect(),
     };
+
     let cluster = trace::read_nodes(&dir.join("nodes_gpu.csv"))?;
     let capacity: u64 = cluster.nodes.values().map(|node| node.devices.len() as u64 * 1_000).sum();
+
     println!("GPU capacity allocated at {DEMAND_PERCENT} % demand, seeds 1 to {seeds}");
     println!("{:<12} {:<9} {:>6} {:>6} {:>6}", "tasks", "policy", "mean", "min", "max");
     for variant in variants {
@@ -66,6 +68,7 @@ fn run(args: &[String]) -> Result<(), String> {
             });
             let mut percents: Vec<f64> = percents.collect();
             percents.sort_by(f64::total_cmp);
+
             let mean = percents.iter().sum::<f64>() / seeds as f64;
             let (min, max) = (percents[0], percents[percents.len() - 1]);
             println!("{variant:<12} {name:<9} {mean:>6.2} {min:>6.2} {max:>6.2}");

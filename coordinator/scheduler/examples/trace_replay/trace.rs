@@ -24,6 +24,7 @@ pub(crate) fn read_nodes(path: &Path) -> Result<ClusterSnapshot, String> {
         let devices = devices.collect();
         Ok((name, Node { cpu: row.cpu()?, memory: row.memory()?, devices, ..Node::default() }))
     })?;
+
     if nodes.iter().all(|(_, node)| node.devices.is_empty()) {
         return Err(format!("{} has no node with a GPU", path.display()));
     }
@@ -39,18 +40,20 @@ pub(crate) fn read_tasks(path: &Path) -> Result<Vec<Demand>, String> {
             count,
             share: (count == 1 && thousandths < 1_000)
                 .then_some(GpuShare::Thousandths(thousandths)),
-            models: spec.split('|').filter(|one| !one.is_empty()).map(str::to_owned).collect(),
+            models: spec.split('|').filter(|model| !model.is_empty()).map(str::to_owned).collect(),
             ..GpuRequest::default()
         };
+
         let resources =
             Resources { gpu, cpu: row.cpu()?, memory: row.memory()?, constraints: None };
         let key = TaskKey::parse(&project, &format!("trace-{line}/task"));
         Ok(Demand::new(key.map_err(|error| error.to_string())?, resources))
     })?;
-    match tasks.iter().any(|task| task.gpu_thousandths() > 0) {
-        true => Ok(tasks),
-        false => Err(format!("{} has no task that requests a GPU", path.display())),
+
+    if tasks.iter().all(|task| task.gpu_thousandths() == 0) {
+        return Err(format!("{} has no task that requests a GPU", path.display()));
     }
+    Ok(tasks)
 }
 
 /// Returns all tasks in random order, with random ones repeated or removed so that their demand is
@@ -70,6 +73,7 @@ pub(crate) fn arrivals(tasks: &[Demand], thousandths: u64, seed: u64) -> Vec<&De
             total <= thousandths
         }));
     }
+
     for last in (1..arrivals.len()).rev() {
         arrivals.swap(last, random.below(last + 1));
     }
@@ -113,6 +117,7 @@ fn read_rows<T>(
 ) -> Result<Vec<T>, String> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+
     let mut lines = (1..).zip(text.lines()).filter(|(_, line)| !line.is_empty());
     let header = lines.next().map_or("", |(_, header)| header);
     let rows = lines.map(|(number, line)| {

@@ -19,9 +19,9 @@ use crate::{PreemptionBehavior, RunningAllocation};
 /// A demand that looks for attempts to preempt.
 pub(super) struct Preemptor<'p> {
     pub(super) task: &'p TaskKey,
-    pub(super) shape: &'p DemandClass,
+    pub(super) class: &'p DemandClass,
     /// The priority class.
-    pub(super) rank: i32,
+    pub(super) priority: i32,
     pub(super) is_below_share: bool,
     /// The nodes on which resources are reserved for demands that are ahead.
     pub(super) reserved: BTreeMap<usize, NodeAccess>,
@@ -33,15 +33,15 @@ pub(super) enum NodeAccess {
     Closed,
     /// All but some CPU and memory, which the reservations take as soon as they are free.
     Except {
-        wanted: [u64; 2],
+        needed: [u64; 2],
         /// What they take at most. They want more once a device is freed.
         requested: [u64; 2],
     },
 }
 
-/// Why an attempt may be preempted. Attempts with an earlier ground are chosen first.
+/// Why an attempt may be preempted. Attempts with an earlier reason are chosen first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum VictimGround {
+enum VictimReason {
     Borrower,
     LowerClass,
     ResumingTrial,
@@ -61,77 +61,105 @@ pub(super) struct PreemptionPlanner<'a> {
     running: &'a [PreemptibleAttempt],
     candidates: Vec<VictimCandidate>,
     /// For each node, the attempts not yet chosen as victims, cheapest to preempt first.
-    on: BTreeMap<usize, Vec<usize>>,
+    by_node: BTreeMap<usize, Vec<usize>>,
 }
 
 impl<'a> PreemptionPlanner<'a> {
     pub(super) fn new(pass: &SchedulingPass<'_>, running: &'a [PreemptibleAttempt]) -> Self {
         let candidates: Vec<_> =
-            running.iter().map(|one| VictimCandidate::new(pass, one)).collect();
+            running.iter().map(|attempt| VictimCandidate::new(pass, attempt)).collect();
         let mut order: Vec<usize> = (0..running.len()).collect();
-        order.sort_by_key(|&one| (running[one].loss, &running[one].attempt));
-        let mut on: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        for one in order {
-            candidates[one]
-                .holds
-                .keys()
-                .for_each(|&number| on.entry(number).or_default().push(one));
+        order.sort_by_key(|&candidate_index| {
+            (running[candidate_index].loss, &running[candidate_index].attempt)
+        });
+
+        let mut by_node: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        for candidate_index in order {
+            candidates[candidate_index].holds.keys().for_each(|&node_index| {
+                by_node.entry(node_index).or_default().push(candidate_index)
+            });
         }
-        Self { running, candidates, on }
+        Self { running, candidates, by_node }
     }
 
     /// Returns the nodes for a demand and the attempts to preempt on them, or `None` if preemption
     /// would not help.
-    pub(super) fn clear(
+    pub(super) fn plan_for_nodes(
         &self,
         pass: &SchedulingPass<'_>,
-        by: &Preemptor<'_>,
+        preemptor: &Preemptor<'_>,
     ) -> Option<(Vec<usize>, Vec<usize>)> {
         let mut ranked = Vec::new();
-        for number in 0..pass.view.nodes.len() {
-            if is_only_busy(&pass.view, number, by.shape)
-                && let Some(victims) = self.victims_on(pass, by, number)
+        for node_index in 0..pass.view.nodes.len() {
+            if is_only_busy(&pass.view, node_index, preemptor.class)
+                && let Some(victims) = self.victims_on(pass, preemptor, node_index)
             {
-                let worst = victims.iter().filter_map(|&one| self.ground(by, one)).max();
-                ranked.push((worst, self.loss(&victims), victims.len(), number, victims));
+                let worst_reason = victims
+                    .iter()
+                    .filter_map(|&candidate_index| self.victim_reason(preemptor, candidate_index))
+                    .max();
+                ranked.push((
+                    worst_reason,
+                    self.loss(&victims),
+                    victims.len(),
+                    node_index,
+                    victims,
+                ));
             }
         }
         ranked.sort();
+
         // The trials on all nodes of a gang together must not take an owner below the share.
         let mut taken = BTreeSet::new();
         let affordable = ranked.iter().filter(|(.., victims)| {
-            let is_affordable = by.shape.gang == 1 || {
-                let all: BTreeSet<usize> = taken.iter().chain(victims).copied().collect();
-                self.keeps_owners_at_share(pass, by, all.into_iter())
+            let is_affordable = preemptor.class.gang_size == 1 || {
+                let with_these_victims: BTreeSet<usize> =
+                    taken.iter().chain(victims).copied().collect();
+                self.keeps_owners_at_share(pass, preemptor, with_these_victims.into_iter())
             };
-            taken.extend(victims.iter().copied().filter(|_| is_affordable));
+            if is_affordable {
+                taken.extend(victims.iter().copied());
+            }
             is_affordable
         });
-        let nodes = first_gang(&pass.view, by.shape, affordable.map(|&(.., number, _)| number))?;
-        let chosen = ranked.into_iter().filter(|(.., number, _)| nodes.contains(number));
+        let nodes = first_gang(
+            &pass.view,
+            preemptor.class,
+            affordable.map(|&(.., node_index, _)| node_index),
+        )?;
+
+        let chosen = ranked.into_iter().filter(|(.., node_index, _)| nodes.contains(node_index));
         let victims: BTreeSet<usize> = chosen.flat_map(|(.., victims)| victims).collect();
         // A gang preempted for one node may also free enough capacity on another.
-        let victims = self.needed(&pass.view, by, &nodes, victims.into_iter().collect());
+        let victims =
+            self.minimal_victims(&pass.view, preemptor, &nodes, victims.into_iter().collect());
         Some((nodes, victims))
     }
 
-    fn ground(&self, by: &Preemptor<'_>, one: usize) -> Option<VictimGround> {
-        let attempt = &self.running[one];
-        if attempt.borrowed_from.as_ref() == Some(by.task) && attempt.class <= by.rank {
-            return Some(VictimGround::Borrower);
+    fn victim_reason(
+        &self,
+        preemptor: &Preemptor<'_>,
+        candidate_index: usize,
+    ) -> Option<VictimReason> {
+        let attempt = &self.running[candidate_index];
+        if attempt.borrowed_from.as_ref() == Some(preemptor.task)
+            && attempt.class <= preemptor.priority
+        {
+            return Some(VictimReason::Borrower);
         }
-        if attempt.is_protected || attempt.class > by.rank {
+        if attempt.is_protected || attempt.class > preemptor.priority {
             return None;
         }
-        if attempt.class < by.rank {
-            return Some(VictimGround::LowerClass);
+        if attempt.class < preemptor.priority {
+            return Some(VictimReason::LowerClass);
         }
-        match attempt
-            .trial
-            .filter(|_| by.is_below_share && self.candidates[one].gpu_thousandths > 0)?
-        {
-            PreemptionBehavior::Resumes => Some(VictimGround::ResumingTrial),
-            PreemptionBehavior::Restarts => Some(VictimGround::RestartingTrial),
+        if !preemptor.is_below_share || self.candidates[candidate_index].gpu_thousandths == 0 {
+            return None;
+        }
+
+        match attempt.trial? {
+            PreemptionBehavior::Resumes => Some(VictimReason::ResumingTrial),
+            PreemptionBehavior::Restarts => Some(VictimReason::RestartingTrial),
             PreemptionBehavior::Forbidden => None,
         }
     }
@@ -141,15 +169,18 @@ impl<'a> PreemptionPlanner<'a> {
     fn keeps_owners_at_share(
         &self,
         pass: &SchedulingPass<'_>,
-        by: &Preemptor<'_>,
+        preemptor: &Preemptor<'_>,
         victims: impl Iterator<Item = usize>,
     ) -> bool {
         let mut lost: BTreeMap<Option<usize>, (u64, bool)> = BTreeMap::new();
-        for one in victims {
-            let (thousandths, has_trial) = lost.entry(self.candidates[one].user).or_default();
-            *thousandths += self.candidates[one].gpu_thousandths;
-            *has_trial |= self.ground(by, one) >= Some(VictimGround::ResumingTrial);
+        for candidate_index in victims {
+            let (thousandths, has_trial) =
+                lost.entry(self.candidates[candidate_index].user).or_default();
+            *thousandths += self.candidates[candidate_index].gpu_thousandths;
+            *has_trial |=
+                self.victim_reason(preemptor, candidate_index) >= Some(VictimReason::ResumingTrial);
         }
+
         lost.into_iter().filter(|(_, (_, has_trial))| *has_trial).all(|(user, (thousandths, _))| {
             user.is_some_and(|user| {
                 let held = pass.accounts.users[user].shares[GPU].held;
@@ -163,80 +194,96 @@ impl<'a> PreemptionPlanner<'a> {
     fn victims_on(
         &self,
         pass: &SchedulingPass<'_>,
-        by: &Preemptor<'_>,
-        number: usize,
+        preemptor: &Preemptor<'_>,
+        node_index: usize,
     ) -> Option<Vec<usize>> {
-        let there = self.on.get(&number).into_iter().flatten();
-        let mut others: Vec<_> =
-            there.filter_map(|&one| Some((self.ground(by, one)?, one))).collect();
-        others.sort_by_key(|&(ground, _)| ground);
-        let (mut others, mut victims) = (others.into_iter(), Vec::new());
-        while !self.would_fit(&pass.view, number, by, &victims) {
-            let (ground, one) = others.next()?;
-            victims.push(one);
-            if ground >= VictimGround::ResumingTrial
-                && !self.keeps_owners_at_share(pass, by, victims.iter().copied())
+        let on_node = self.by_node.get(&node_index).into_iter().flatten();
+        let mut eligible: Vec<_> = on_node
+            .filter_map(|&candidate_index| {
+                Some((self.victim_reason(preemptor, candidate_index)?, candidate_index))
+            })
+            .collect();
+        eligible.sort_by_key(|&(victim_reason, _)| victim_reason);
+
+        let mut eligible = eligible.into_iter();
+        let mut victims = Vec::new();
+        while !self.would_fit(&pass.view, node_index, preemptor, &victims) {
+            let (victim_reason, candidate_index) = eligible.next()?;
+            victims.push(candidate_index);
+            if victim_reason >= VictimReason::ResumingTrial
+                && !self.keeps_owners_at_share(pass, preemptor, victims.iter().copied())
             {
                 victims.pop();
             }
         }
-        Some(self.needed(&pass.view, by, &[number], victims))
+        Some(self.minimal_victims(&pass.view, preemptor, &[node_index], victims))
     }
 
     /// Reduces `victims` to those that must be preempted for the demand to fit on all `nodes`. The
     /// attempts that would be chosen last are spared first.
-    fn needed(
+    fn minimal_victims(
         &self,
         view: &ClusterView<'_>,
-        by: &Preemptor<'_>,
+        preemptor: &Preemptor<'_>,
         nodes: &[usize],
         mut victims: Vec<usize>,
     ) -> Vec<usize> {
-        victims.sort_by_key(|&one| {
-            Reverse((self.ground(by, one), self.running[one].loss, &self.running[one].attempt))
+        victims.sort_by_key(|&candidate_index| {
+            Reverse((
+                self.victim_reason(preemptor, candidate_index),
+                self.running[candidate_index].loss,
+                &self.running[candidate_index].attempt,
+            ))
         });
-        let mut at = 0;
-        while at < victims.len() {
-            let spared = victims.remove(at);
-            if !nodes.iter().all(|&number| self.would_fit(view, number, by, &victims)) {
-                victims.insert(at, spared);
-                at += 1;
+
+        let mut position = 0;
+        while position < victims.len() {
+            let spared = victims.remove(position);
+            if !nodes
+                .iter()
+                .all(|&node_index| self.would_fit(view, node_index, preemptor, &victims))
+            {
+                victims.insert(position, spared);
+                position += 1;
             }
         }
         victims
     }
 
-    /// Returns whether the node has capacity for a worker once the attempts in `gone` have stopped.
+    /// Returns whether the node has capacity for a worker without the attempts in `stopped`.
     /// Assumes that there are no other blockers.
     fn would_fit(
         &self,
         view: &ClusterView<'_>,
-        number: usize,
-        by: &Preemptor<'_>,
-        gone: &[usize],
+        node_index: usize,
+        preemptor: &Preemptor<'_>,
+        stopped: &[usize],
     ) -> bool {
         let mut freed = NodeResources::default();
-        let workers = gone.iter().filter_map(|&one| self.candidates[one].holds.get(&number));
+        let workers = stopped
+            .iter()
+            .filter_map(|&candidate_index| self.candidates[candidate_index].holds.get(&node_index));
         workers.for_each(|worker| freed.add(worker));
-        let (node, class) = (&view.nodes[number], by.shape);
-        let leaves_reserved = match by.reserved.get(&number) {
+
+        let (node, class) = (&view.nodes[node_index], preemptor.class);
+        let leaves_reserved = match preemptor.reserved.get(&node_index) {
             None => true,
             Some(NodeAccess::Closed) => false,
-            Some(&NodeAccess::Except { wanted, requested }) => {
-                let [cpu, memory] = if freed.devices.is_empty() { wanted } else { requested };
+            Some(&NodeAccess::Except { needed, requested }) => {
+                let [cpu, memory] = if freed.devices.is_empty() { needed } else { requested };
                 (node.cpu_free + freed.cpu).saturating_sub(cpu) >= class.cpu
                     && (node.memory_free + freed.memory).saturating_sub(memory) >= class.memory
             }
         };
-        leaves_reserved && freed.makes_room(view, number, class)
+        leaves_reserved && freed.frees_enough_for(view, node_index, class)
     }
 
     fn loss(&self, victims: &[usize]) -> PreemptionCost {
-        victims.iter().map(|&one| self.running[one].loss).fold(
+        victims.iter().map(|&candidate_index| self.running[candidate_index].loss).fold(
             PreemptionCost::default(),
-            |sum, one| PreemptionCost {
-                device_ms: sum.device_ms.saturating_add(one.device_ms),
-                cpu_ms: sum.cpu_ms.saturating_add(one.cpu_ms),
+            |sum, cost| PreemptionCost {
+                device_ms: sum.device_ms.saturating_add(cost.device_ms),
+                cpu_ms: sum.cpu_ms.saturating_add(cost.cpu_ms),
             },
         )
     }
@@ -245,13 +292,20 @@ impl<'a> PreemptionPlanner<'a> {
     pub(super) fn evict(&mut self, pass: &mut SchedulingPass<'_>, victims: &[usize]) {
         for &victim in victims {
             let candidate = &self.candidates[victim];
-            for (number, worker) in &candidate.holds {
-                let node = &mut pass.view.nodes[*number];
+            for (node_index, worker) in &candidate.holds {
+                let node = &mut pass.view.nodes[*node_index];
                 node.cpu_free += worker.cpu.get();
                 node.memory_free += worker.memory.get();
-                worker.devices.iter().for_each(|&(place, part)| node.devices[place].release(part));
-                self.on.entry(*number).or_default().retain(|one| *one != victim);
+                worker
+                    .devices
+                    .iter()
+                    .for_each(|&(device_index, part)| node.devices[device_index].release(part));
+                self.by_node
+                    .entry(*node_index)
+                    .or_default()
+                    .retain(|candidate_index| *candidate_index != victim);
             }
+
             if let Some(user) = candidate.user {
                 let held = &mut pass.accounts.users[user].shares[GPU].held;
                 *held = held.saturating_sub(candidate.gpu_thousandths);
@@ -262,18 +316,25 @@ impl<'a> PreemptionPlanner<'a> {
 
 impl VictimCandidate {
     fn new(pass: &SchedulingPass<'_>, attempt: &PreemptibleAttempt) -> Self {
-        let (mut holds, mut gpu_thousandths) = (BTreeMap::new(), 0);
+        let mut holds = BTreeMap::new();
+        let mut gpu_thousandths = 0;
         for (rank, worker) in attempt.workers.iter().enumerate() {
             let part = attempt.shares.get(rank).copied().unwrap_or(WHOLE_GPU);
             gpu_thousandths += u64::from(part) * worker.devices.len() as u64;
-            let Some(number) = pass.view.number(&worker.node) else { continue };
-            let devices = pass.view.nodes[number].devices.iter().enumerate();
-            let own = devices.filter(|(_, one)| worker.devices.iter().any(|uuid| uuid == one.uuid));
-            let devices = own.map(|(place, _)| (place, part)).collect();
+
+            let Some(node_index) = pass.view.node_index(&worker.node) else { continue };
+            let devices = pass.view.nodes[node_index].devices.iter().enumerate();
+            let held =
+                devices.filter(|(_, device)| worker.devices.iter().any(|uuid| uuid == device.uuid));
+            let devices = held.map(|(device_index, _)| (device_index, part)).collect();
             let (cpu, memory) = (attempt.cpu, attempt.memory);
-            holds.insert(number, RunningAllocation { devices, cpu, memory, ..Default::default() });
+            holds.insert(
+                node_index,
+                RunningAllocation { devices, cpu, memory, ..Default::default() },
+            );
         }
-        let user = pass.accounts.number(&attempt.attempt.task.project, &attempt.owner);
+
+        let user = pass.accounts.user_index(&attempt.attempt.task.project, &attempt.owner);
         Self { holds, user, gpu_thousandths }
     }
 }

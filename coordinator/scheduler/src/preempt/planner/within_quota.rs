@@ -11,50 +11,62 @@ use crate::reserve::is_only_busy;
 impl PreemptionPlanner<'_> {
     /// Returns the nodes for a demand that lacks `lacking` thousandths of its project's quota, and
     /// the trials to preempt. Returns `None` if the demand would not fit on any nodes even then.
-    pub(in crate::preempt) fn clear_quota(
+    pub(in crate::preempt) fn plan_for_quota(
         &self,
         pass: &SchedulingPass<'_>,
-        by: &Preemptor<'_>,
+        preemptor: &Preemptor<'_>,
         lacking: u64,
     ) -> Option<(Vec<usize>, Vec<usize>)> {
-        let victims = self.trials_that_free(pass, by, lacking)?;
-        let fitting = (0..pass.view.nodes.len()).filter(|&number| {
-            is_only_busy(&pass.view, number, by.shape)
-                && self.would_fit(&pass.view, number, by, &victims)
+        let victims = self.trials_that_free(pass, preemptor, lacking)?;
+        let fitting = (0..pass.view.nodes.len()).filter(|&node_index| {
+            is_only_busy(&pass.view, node_index, preemptor.class)
+                && self.would_fit(&pass.view, node_index, preemptor, &victims)
         });
-        Some((first_gang(&pass.view, by.shape, fitting)?, victims))
+        Some((first_gang(&pass.view, preemptor.class, fitting)?, victims))
     }
 
-    /// Returns the project's cheapest trials that hold `lacking` thousandths beyond their owners' shares.
+    /// Returns the project's cheapest trials that hold `lacking` thousandths beyond their owners'
+    /// shares.
     fn trials_that_free(
         &self,
         pass: &SchedulingPass<'_>,
-        by: &Preemptor<'_>,
+        preemptor: &Preemptor<'_>,
         lacking: u64,
     ) -> Option<Vec<usize>> {
-        let size = |one: usize| self.candidates[one].gpu_thousandths;
-        let ranked = self.on.values().flatten().filter_map(|&one| {
-            let attempt = &self.running[one];
-            attempt.trial.filter(|_| attempt.attempt.task.project == by.task.project)?;
-            Some((self.ground(by, one)?, attempt.loss, one, self.candidates[one].user?))
+        let size = |trial: usize| self.candidates[trial].gpu_thousandths;
+        let ranked = self.by_node.values().flatten().filter_map(|&trial| {
+            let attempt = &self.running[trial];
+            if attempt.trial.is_none() || attempt.attempt.task.project != preemptor.task.project {
+                return None;
+            }
+            Some((
+                self.victim_reason(preemptor, trial)?,
+                attempt.loss,
+                trial,
+                self.candidates[trial].user?,
+            ))
         });
-        let (mut victims, mut freed, mut surpluses) = (Vec::new(), 0, BTreeMap::new());
-        for (.., one, user) in ranked.collect::<BTreeSet<_>>() {
+
+        let mut victims = Vec::new();
+        let mut freed = 0;
+        let mut surpluses = BTreeMap::new();
+        for (.., trial, user) in ranked.collect::<BTreeSet<_>>() {
             let held = pass.accounts.users[user].shares[GPU].held;
             let surplus = held.saturating_sub(pass.accounts.guaranteed_gpus(user));
             let surplus = surpluses.entry(user).or_insert(surplus);
-            if freed < lacking && size(one) <= *surplus {
-                *surplus -= size(one);
-                freed += size(one);
-                victims.push(one);
+            if freed < lacking && size(trial) <= *surplus {
+                *surplus -= size(trial);
+                freed += size(trial);
+                victims.push(trial);
             }
         }
+
         // A large trial can make the smaller ones before it unnecessary.
         let mut excess = freed.checked_sub(lacking)?;
-        victims.retain(|&one| {
-            let left = excess.checked_sub(size(one));
-            excess = left.unwrap_or(excess);
-            left.is_none()
+        victims.retain(|&trial| {
+            let excess_without_trial = excess.checked_sub(size(trial));
+            excess = excess_without_trial.unwrap_or(excess);
+            excess_without_trial.is_none()
         });
         Some(victims)
     }
