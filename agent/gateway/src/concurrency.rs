@@ -7,9 +7,9 @@ const TICKS: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct ConcurrencyMeter {
-    level: u64,
-    changed: Instant,
-    /// The integral of the level up to `changed`, in nanoseconds.
+    concurrency: u64,
+    changed_at: Instant,
+    /// The integral of the concurrency up to `changed_at`, in nanoseconds.
     integral: u128,
     /// The time and the integral at each recent tick, oldest first.
     ticks: [(Instant, u128); TICKS],
@@ -17,13 +17,13 @@ pub(crate) struct ConcurrencyMeter {
 
 impl ConcurrencyMeter {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { level: 0, changed: now, integral: 0, ticks: [(now, 0); TICKS] }
+        Self { concurrency: 0, changed_at: now, integral: 0, ticks: [(now, 0); TICKS] }
     }
 
-    pub(crate) fn set(&mut self, level: u64, now: Instant) {
+    pub(crate) fn set(&mut self, concurrency: u64, now: Instant) {
         self.integral = self.integral_at(now);
         // Threads read the clock before they take the lock, so times can arrive out of order.
-        (self.level, self.changed) = (level, self.changed.max(now));
+        (self.concurrency, self.changed_at) = (concurrency, self.changed_at.max(now));
     }
 
     pub(crate) fn tick(&mut self, now: Instant) {
@@ -33,13 +33,13 @@ impl ConcurrencyMeter {
 
     /// Returns the mean, rounded up so that any request counts.
     pub(crate) fn mean(&self, now: Instant) -> u32 {
-        let (start, before) = self.ticks[0];
-        let integral = self.integral_at(now).saturating_sub(before);
+        let (start, integral_at_start) = self.ticks[0];
+        let integral = self.integral_at(now).saturating_sub(integral_at_start);
         integral.div_ceil((now - start).as_nanos().max(1)).try_into().unwrap_or(u32::MAX)
     }
 
     fn integral_at(&self, now: Instant) -> u128 {
-        self.integral + u128::from(self.level) * (now - self.changed).as_nanos()
+        self.integral + u128::from(self.concurrency) * (now - self.changed_at).as_nanos()
     }
 }
 

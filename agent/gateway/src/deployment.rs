@@ -9,17 +9,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
+use http::HeaderValue;
 use runyard_types::{DeploymentName, ProjectName};
 use tokio::sync::watch;
 
-use crate::feedback::RecentResponses;
 use crate::keys::KeyRing;
 use crate::latch::{LatchStore, RollbackLatch};
+use crate::recent_responses::{RecentResponses, ServedResponse};
 use crate::replica::ReplicaState;
-use crate::revision::{Revision, STALLED};
+use crate::revision::{Revision, STALLED_DETAIL};
 use crate::route::{RevisionReport, Route};
-use crate::traffic_split::{ALL, AtomicRng, TrafficSplit};
-use crate::watch::Watch;
+use crate::traffic_split::{AtomicRng, FULL_WEIGHT, TrafficSplit};
+use crate::watch::{RoutingTicket, Watch};
 
 /// Grace period before an idle revision counts as drained. By then, a request routed just before
 /// the traffic moved is counted as in flight.
@@ -28,14 +29,14 @@ const SELECTION_GRACE: Duration = Duration::from_millis(100);
 /// State shared by all deployments of a gateway.
 #[derive(Debug)]
 pub(crate) struct GatewayContext {
-    pub(crate) draws: AtomicRng,
+    pub(crate) rng: AtomicRng,
     pub(crate) latches: LatchStore,
     /// Counts changes that should be reported immediately.
     pub(crate) changes: watch::Sender<u64>,
 }
 
 impl GatewayContext {
-    pub(crate) fn changed(&self) {
+    pub(crate) fn notify_changed(&self) {
         self.changes.send_modify(|count| *count += 1);
     }
 }
@@ -45,11 +46,11 @@ pub(crate) struct Deployment {
     pub(crate) project: ProjectName,
     pub(crate) name: DeploymentName,
     pub(crate) shared: Arc<GatewayContext>,
-    pub(crate) recent: Mutex<RecentResponses>,
+    recent_responses: Mutex<RecentResponses>,
     pub(crate) watch: Watch,
     pub(crate) keys: ArcSwap<KeyRing>,
     /// The current traffic split. Read by every request, and written only while `state` is locked.
-    choice: ArcSwap<TrafficSplit>,
+    split: ArcSwap<TrafficSplit>,
     state: Mutex<DeploymentState>,
 }
 
@@ -59,7 +60,7 @@ pub(crate) struct DeploymentState {
     serving: u32,
     latched_by_route: u32,
     pub(crate) latch: Option<RollbackLatch>,
-    drain: Duration,
+    drain_timeout: Duration,
 }
 
 #[derive(Debug)]
@@ -67,7 +68,7 @@ pub(crate) struct RevisionEntry {
     pub(crate) revision: Arc<Revision>,
     weight: u32,
     /// The revision is no longer in the route, and is kept only until it has drained.
-    pub(crate) leaving: bool,
+    pub(crate) is_draining: bool,
 }
 
 impl DeploymentState {
@@ -77,14 +78,15 @@ impl DeploymentState {
     /// latch's target wins. The exception is a route that no longer contains that target, because a
     /// bad revision is better than none.
     pub(crate) fn serving(&self) -> u32 {
-        let is_there = |number| self.revisions.get(&number).is_some_and(|entry| !entry.leaving);
+        let is_routed =
+            |number| self.revisions.get(&number).is_some_and(|entry| !entry.is_draining);
         match &self.latch {
             Some(latch)
-                if self.serving > latch.to
+                if self.serving > latch.fallback
                     && self.serving <= latch.revision
-                    && is_there(latch.to) =>
+                    && is_routed(latch.fallback) =>
             {
-                latch.to
+                latch.fallback
             }
             _ => self.serving,
         }
@@ -92,7 +94,7 @@ impl DeploymentState {
 
     /// Returns whether a revision is newer than every rollback, and may therefore get traffic
     /// besides the serving one.
-    pub(crate) fn is_open(&self, number: u32) -> bool {
+    pub(crate) fn is_after_rollbacks(&self, number: u32) -> bool {
         let latched = self.latch.as_ref().map_or(0, |latch| latch.revision);
         number > latched.max(self.latched_by_route)
     }
@@ -107,12 +109,28 @@ impl Deployment {
         let latch = shared.latches.get(&project, &name);
         let state = Mutex::new(DeploymentState { latch, ..DeploymentState::default() });
         let watch = Watch::new(&project, &name, &shared.latches.baselines);
-        let (recent, keys, choice) = Default::default();
-        Self { project, name, shared, recent, watch, keys, choice, state }
+        let (recent_responses, keys, split) = Default::default();
+        Self { project, name, shared, recent_responses, watch, keys, split, state }
     }
 
-    pub(crate) fn choice(&self) -> Guard<Arc<TrafficSplit>> {
-        self.choice.load()
+    /// Records which revision served a request, so that the response can receive feedback.
+    pub(crate) fn record_response(
+        &self,
+        id: &HeaderValue,
+        revision: &Arc<Revision>,
+        ticket: Option<RoutingTicket>,
+        is_error: bool,
+    ) {
+        let response = ServedResponse { revision: Arc::clone(revision), ticket, is_error };
+        self.recent_responses().push(id.as_bytes(), response);
+    }
+
+    pub(crate) fn recent_responses(&self) -> MutexGuard<'_, RecentResponses> {
+        self.recent_responses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn split(&self) -> Guard<Arc<TrafficSplit>> {
+        self.split.load()
     }
 
     /// Waits for an update in progress, which removes replicas before it publishes the new split.
@@ -127,31 +145,36 @@ impl Deployment {
             self.keys.store(Arc::new(self.keys.load().updated(route)));
             state.serving = route.serving;
             state.latched_by_route = route.latch;
-            state.drain = Duration::from_millis(route.drain_ms);
+            state.drain_timeout = Duration::from_millis(route.drain_ms);
         }
+
         let specs = route.map_or(&[][..], |route| &route.revisions);
         for spec in specs {
             state.revisions.entry(spec.number).or_insert_with(|| RevisionEntry {
                 revision: Arc::new(Revision::new(spec)),
                 weight: 0,
-                leaving: false,
+                is_draining: false,
             });
         }
-        let (drain, now) = (state.drain, Instant::now());
-        let mut new = Vec::new();
+
+        let drain_timeout = state.drain_timeout;
+        let now = Instant::now();
+        let mut added_replicas = Vec::new();
         for (number, entry) in &mut state.revisions {
             let spec = specs.iter().find(|spec| spec.number == *number);
-            entry.weight = spec.map_or(0, |spec| spec.weight_permille.min(ALL));
-            entry.leaving = spec.is_none();
-            let added = entry.revision.update(spec, drain);
-            new.extend(added.into_iter().map(|replica| (Arc::clone(&entry.revision), replica)));
+            entry.weight = spec.map_or(0, |spec| spec.weight_permille.min(FULL_WEIGHT));
+            entry.is_draining = spec.is_none();
+            let added = entry.revision.update(spec, drain_timeout);
+            added_replicas
+                .extend(added.into_iter().map(|replica| (Arc::clone(&entry.revision), replica)));
         }
+
         self.watch.update(route);
-        self.rearrange(&mut state);
-        state
-            .revisions
-            .retain(|_, entry| !entry.leaving || !is_drained(&entry.revision, drain, now));
-        new
+        self.publish_split(&mut state);
+        state.revisions.retain(|_, entry| {
+            !entry.is_draining || !is_drained(&entry.revision, drain_timeout, now)
+        });
+        added_replicas
     }
 
     /// Advances the concurrency meters and fails stalled revisions.
@@ -159,7 +182,7 @@ impl Deployment {
         let mut has_failed = false;
         for entry in self.lock().revisions.values() {
             entry.revision.slots().meter.tick(now);
-            has_failed |= !entry.leaving && entry.revision.fail_if_stalled(now);
+            has_failed |= !entry.is_draining && entry.revision.fail_if_stalled(now);
         }
         if has_failed {
             self.readiness_changed();
@@ -167,29 +190,29 @@ impl Deployment {
     }
 
     /// Returns whether the deployment has no revisions left.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.lock().revisions.is_empty()
     }
 
     /// Recomputes the traffic split after a replica became ready or unready.
     pub(crate) fn readiness_changed(&self) {
-        self.rearrange(&mut self.lock());
-        self.changed();
+        self.publish_split(&mut self.lock());
+        self.notify_changed();
     }
 
-    pub(crate) fn changed(&self) {
-        self.shared.changed();
+    pub(crate) fn notify_changed(&self) {
+        self.shared.notify_changed();
     }
 
     /// Recomputes the traffic split and publishes it atomically.
-    pub(crate) fn rearrange(&self, state: &mut DeploymentState) {
+    pub(crate) fn publish_split(&self, state: &mut DeploymentState) {
         let now = Instant::now();
         let serving = state.serving();
-        for entry in state.revisions.values().filter(|entry| !entry.leaving) {
+        for entry in state.revisions.values().filter(|entry| !entry.is_draining) {
             let revision = &entry.revision;
             revision.refresh(now);
-            let is_wanted = revision.number == serving || entry.weight >= ALL;
-            if is_wanted && revision.is_ready() && !revision.is_stalled(now) {
+            let should_serve = revision.number == serving || entry.weight >= FULL_WEIGHT;
+            if should_serve && revision.is_ready() && !revision.is_stalled(now) {
                 // The revision may have missed its readiness deadline, but it is meant to serve and
                 // is now ready.
                 let mut status = revision.status();
@@ -198,24 +221,27 @@ impl Deployment {
                 }
             }
         }
-        let choice = Arc::new(state.split());
-        self.choice.store(Arc::clone(&choice));
+
+        let split = Arc::new(state.compute_split());
+        self.split.store(Arc::clone(&split));
         for (number, entry) in &state.revisions {
             entry.revision.slots().wake_all();
             let mut status = entry.revision.status();
             status.idle_since =
-                if choice.has(*number) { None } else { status.idle_since.or(Some(now)) };
+                if split.has_traffic(*number) { None } else { status.idle_since.or(Some(now)) };
         }
     }
 
     /// Explains why no revision can serve requests.
-    pub(crate) fn why_not(&self) -> String {
+    pub(crate) fn unavailable_reason(&self) -> String {
         let state = self.lock();
-        let parts = state.revisions.iter().filter(|(_, entry)| !entry.leaving).map(|(n, entry)| {
-            let detail = entry.revision.status().detail.clone();
-            let detail = if detail.is_empty() { "not ready yet".into() } else { detail };
-            format!("revision {n}: {detail}")
-        });
+        let parts = state.revisions.iter().filter(|(_, entry)| !entry.is_draining).map(
+            |(revision_number, entry)| {
+                let detail = entry.revision.status().detail.clone();
+                let detail = if detail.is_empty() { "not ready yet".into() } else { detail };
+                format!("revision {revision_number}: {detail}")
+            },
+        );
         let parts: Vec<String> = parts.collect();
         if parts.is_empty() { "the deployment has no revisions".into() } else { parts.join("; ") }
     }
@@ -233,10 +259,11 @@ impl Deployment {
             let (is_ready, is_stalled) = (revision.is_ready(), revision.is_stalled(now));
             let ready_replicas = revision.ready_replicas();
             let watch = self.watch.report(number);
-            let drained = is_drained(revision, state.drain, now);
+            let drained = is_drained(revision, state.drain_timeout, now);
             let status = revision.status();
-            let detail = if is_stalled && !status.failed { STALLED } else { &status.detail };
+            let detail = if is_stalled && !status.failed { STALLED_DETAIL } else { &status.detail };
             let slots = revision.slots();
+
             RevisionReport {
                 project: self.project.clone(),
                 deployment: self.name.clone(),
@@ -259,7 +286,7 @@ impl Deployment {
                 signals: watch.signals,
                 rolled_back: latch.is_some(),
                 reason: latch.map(|latch| latch.reason.clone()).unwrap_or_default(),
-                affected: latch.map_or(0, |latch| latch.affected.max(affected(revision))),
+                affected: latch.map_or(0, |latch| latch.affected.max(affected_requests(revision))),
             }
         };
         state.revisions.iter().map(report).collect()
@@ -271,17 +298,17 @@ impl Deployment {
 }
 
 /// Returns the number of requests for which the client saw an error.
-pub(crate) fn affected(revision: &Revision) -> u64 {
+pub(crate) fn affected_requests(revision: &Revision) -> u64 {
     let errors = revision.counters.errors.load(Ordering::Relaxed);
     errors.saturating_sub(revision.counters.rescued.load(Ordering::Relaxed))
 }
 
-fn is_drained(revision: &Revision, drain: Duration, now: Instant) -> bool {
+fn is_drained(revision: &Revision, drain_timeout: Duration, now: Instant) -> bool {
     let idle_since = revision.status().idle_since;
     let in_flight = revision.slots().in_flight;
     idle_since.is_some_and(|since| {
         let idle = now - since;
-        in_flight == 0 && idle >= SELECTION_GRACE || idle >= drain
+        in_flight == 0 && idle >= SELECTION_GRACE || idle >= drain_timeout
     })
 }
 

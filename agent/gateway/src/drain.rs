@@ -19,7 +19,7 @@ impl ReplicasInUse {
     pub(crate) fn addresses(&self, now: Instant) -> BTreeSet<String> {
         let replicas = self.lock();
         let in_use = replicas.iter().filter(|replica| replica.is_in_use(now));
-        in_use.map(|state| state.replica.address.clone()).collect()
+        in_use.map(|state| state.spec.address.clone()).collect()
     }
 
     /// Closes expired idle connections and forgets drained replicas. Returns whether any replica
@@ -32,7 +32,7 @@ impl ReplicasInUse {
 
     /// Stops the readiness probes of all replicas.
     pub(crate) fn stop_probing(&self) {
-        self.lock().iter().for_each(|replica| replica.gone.cancel());
+        self.lock().iter().for_each(|replica| replica.stop_probing.cancel());
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<ReplicaState>>> {

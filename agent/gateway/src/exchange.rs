@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use crate::deployment::Deployment;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
-use crate::watch::{Ending, Observation};
+use crate::watch::{Observation, RequestEnding};
 
 /// An attempt to serve a request on one replica. If it is dropped without being settled, the client
 /// has disconnected and it counts as neither success nor failure.
@@ -22,7 +22,7 @@ pub(crate) struct RequestAttempt {
     /// `None` if the watch must not see the attempt, because it was not routed at random.
     pub(crate) observation: Option<Observation>,
     /// No client sees an error of this attempt, because it is mirrored or will be retried.
-    pub(crate) is_hidden: bool,
+    pub(crate) is_hidden_from_client: bool,
     started: Instant,
     /// Set once the outcome has been recorded.
     is_error: Option<bool>,
@@ -41,59 +41,60 @@ impl RequestAttempt {
             revision,
             replica,
             observation: None,
-            is_hidden: false,
+            is_hidden_from_client: false,
             started,
             is_error: None,
         }
     }
 
     /// Records the head of the response.
-    pub(crate) fn answered(&mut self, status: StatusCode, headers: &HeaderMap) {
+    pub(crate) fn record_response_head(&mut self, status: StatusCode, headers: &HeaderMap) {
         self.revision.counters.count_latency(self.started.elapsed());
         if let Some(observation) = &mut self.observation {
-            observation.head(status, headers);
+            observation.record_head(status, headers);
         }
     }
 
     /// Lets the response with this request ID receive feedback.
     pub(crate) fn accept_feedback(&self, id: &HeaderValue, is_error: bool) {
         let ticket = self.observation.as_ref().map(Observation::ticket);
-        self.deployment.remember(id, &self.revision, ticket, is_error);
+        self.deployment.record_response(id, &self.revision, ticket, is_error);
     }
 
     /// Takes the replica out of rotation until it passes another probe.
     pub(crate) fn mark_unreachable(&self, problem: &str) {
-        if self.replica.mark_replica_unready() {
-            self.revision.status().detail = format!("{}: {problem}", self.replica.replica.task);
+        if self.replica.mark_unready() {
+            self.revision.status().detail = format!("{}: {problem}", self.replica.spec.task);
             self.deployment.readiness_changed();
         }
     }
 
     /// Records an error. The attempt remains in flight.
-    pub(crate) fn failed(&mut self) {
-        self.count(true);
+    pub(crate) fn record_error(&mut self) {
+        self.record_outcome(true);
     }
 
     /// Records the outcome and ends the attempt.
-    pub(crate) fn settle(mut self, is_error: bool) {
-        self.count(is_error);
+    pub(crate) fn finish(mut self, is_error: bool) {
+        self.record_outcome(is_error);
     }
 
-    fn count(&mut self, is_error: bool) {
+    fn record_outcome(&mut self, is_error: bool) {
         if self.is_error.is_some() {
             return;
         }
+
         self.is_error = Some(is_error);
         // Count first, because the watch may roll back and report the affected requests.
         if is_error {
             let counters = &self.revision.counters;
-            counters.rescued.fetch_add(u64::from(self.is_hidden), Ordering::Relaxed);
+            counters.rescued.fetch_add(u64::from(self.is_hidden_from_client), Ordering::Relaxed);
             counters.errors.fetch_add(1, Ordering::Relaxed);
         }
-        self.observe(if is_error { Ending::Failed } else { Ending::Complete });
+        self.observe(if is_error { RequestEnding::Failed } else { RequestEnding::Complete });
     }
 
-    fn observe(&mut self, ending: Ending) {
+    fn observe(&mut self, ending: RequestEnding) {
         if let Some(observation) = self.observation.take() {
             self.deployment.observe(observation, ending);
         }
@@ -102,11 +103,12 @@ impl RequestAttempt {
 
 impl Drop for RequestAttempt {
     fn drop(&mut self) {
-        self.observe(Ending::Abandoned);
-        let (is_complete, now) = (self.is_error == Some(false), Instant::now());
+        self.observe(RequestEnding::Abandoned);
+        let is_complete = self.is_error == Some(false);
+        let now = Instant::now();
         let is_drained = self.revision.slots().release(&self.replica, is_complete, now);
         if is_drained {
-            self.deployment.changed();
+            self.deployment.notify_changed();
         }
     }
 }

@@ -109,19 +109,18 @@ impl Gateway {
     /// Loads the rollback latches, binds the address and starts serving. Responds with 404 until
     /// routes are set.
     pub async fn start(options: GatewayOptions) -> Result<Self, GatewayError> {
-        let latches = {
-            let folder = options.state_dir.clone();
-            // Blocking is acceptable at startup, because nothing else runs on this gateway yet.
-            LatchStore::open(&folder)?
-        };
+        // Blocking is acceptable at startup, because nothing else runs on this gateway yet.
+        let latches = LatchStore::open(&options.state_dir)?;
+
         let address = options.address;
-        let listen = |source| GatewayError::Listen { address, source };
-        let listener = TcpListener::bind(address).await.map_err(listen)?;
-        let address = listener.local_addr().map_err(listen)?;
+        let listen_error = |source| GatewayError::Listen { address, source };
+        let listener = TcpListener::bind(address).await.map_err(listen_error)?;
+        let address = listener.local_addr().map_err(listen_error)?;
+
         let connections = TaskTracker::new();
         let seed = RandomState::new().build_hasher().finish();
         let shared = Arc::new(GatewayContext {
-            draws: AtomicRng::new(seed),
+            rng: AtomicRng::new(seed),
             latches,
             changes: watch::Sender::new(0),
         });
@@ -130,18 +129,21 @@ impl Gateway {
             upstream: Arc::new(Upstream::new(options.answer_within)),
             upgrades: connections.clone(),
         });
+
         let exit = CancellationToken::new();
-        let (stop, _exit) = (exit.child_token(), exit.clone().drop_guard());
+        let stop = exit.child_token();
+        let _exit = exit.clone().drop_guard();
         let threads = threads::start(&exit).map_err(GatewayError::Threads)?;
         let server = Arc::new(GatewayServer {
             proxy: Arc::clone(&proxy),
             tls: options.tls.map(Into::into),
             connections_max: options.connections_max,
-            head_within: options.head_within,
+            header_timeout: options.head_within,
             stop: stop.clone(),
             connections: connections.clone(),
         });
         task::spawn("gateway accept", server.accept(listener, threads));
+
         let (deployments, in_use) = Default::default();
         let inner = Arc::new(GatewayInner { shared, proxy, deployments, in_use });
         task::spawn("gateway tick", exit.run_until_cancelled_owned(tick(Arc::clone(&inner))));
@@ -149,6 +151,7 @@ impl Gateway {
         let write = write_latches(Arc::clone(&inner.shared), latch_writer_stop.clone());
         let latch_writer = TaskTracker::new();
         task::spawn("gateway latches", latch_writer.track_future(write));
+
         let runtime = tokio::runtime::Handle::current();
         Ok(Self {
             inner,
@@ -183,6 +186,7 @@ impl Gateway {
                 Arc::new(Deployment::new(project, name, Arc::clone(&inner.shared)))
             });
         }
+
         let mut table = RoutingTable::default();
         let mut has_added = false;
         for (key, deployment) in deployments.iter() {
@@ -197,10 +201,11 @@ impl Gateway {
                 table.add(route, deployment);
             }
         }
-        deployments.retain(|key, deployment| routed.contains_key(key) || !deployment.is_over());
+
+        deployments.retain(|key, deployment| routed.contains_key(key) || !deployment.is_empty());
         inner.proxy.table.store(Arc::new(table));
         if inner.in_use.sweep(Instant::now()) || has_added {
-            inner.shared.changed();
+            inner.shared.notify_changed();
         }
     }
 
@@ -226,17 +231,18 @@ impl Gateway {
         self.inner.shared.changes.subscribe()
     }
 
-    /// Shuts down gracefully: stops accepting, waits up to `drain` for open connections to finish,
-    /// and persists the rollback latches.
-    pub async fn shutdown(&self, drain: Duration) {
+    /// Shuts down gracefully: stops accepting, waits up to `drain_timeout` for open connections to
+    /// finish, and persists the rollback latches.
+    pub async fn shutdown(&self, drain_timeout: Duration) {
         self.stop.cancel();
         self.connections.close();
-        if tokio::time::timeout(drain, self.connections.wait()).await.is_err() {
+        if tokio::time::timeout(drain_timeout, self.connections.wait()).await.is_err() {
             tracing::warn!(
                 left = self.connections.len(),
                 "drain timed out with connections still open"
             );
         }
+
         self.inner.in_use.stop_probing();
         self.latch_writer_stop.cancel();
         self.latch_writer.close();
@@ -256,7 +262,7 @@ async fn tick(inner: Arc<GatewayInner>) {
         let now = Instant::now();
         inner.deployments().values().for_each(|deployment| deployment.tick(now));
         if inner.in_use.sweep(now) {
-            inner.shared.changed();
+            inner.shared.notify_changed();
         }
     }
 }
@@ -266,8 +272,8 @@ async fn write_latches(shared: Arc<GatewayContext>, stop: CancellationToken) {
     loop {
         let is_last = stop.is_cancelled();
         let writer = Arc::clone(&shared);
-        let written = tokio::task::spawn_blocking(move || writer.latches.write()).await;
-        let failed = match written {
+        let written = task::blocking(move || writer.latches.write()).await;
+        let has_failed = match written {
             Ok(Ok(())) => false,
             Ok(Err(error)) => {
                 tracing::error!(%error, "failed to persist active rollback; retrying");
@@ -278,14 +284,16 @@ async fn write_latches(shared: Arc<GatewayContext>, stop: CancellationToken) {
                 true
             }
         };
-        shared.changed();
+
+        shared.notify_changed();
         if is_last {
             return;
         }
+
         // Cancel-safe: `Notify` stores a missed notification, and the other branches hold no state.
         tokio::select! {
-            () = shared.latches.unwritten.notified() => {}
-            () = tokio::time::sleep(LATCH_RETRY_INTERVAL), if failed => {}
+            () = shared.latches.wake_writer.notified() => {}
+            () = tokio::time::sleep(LATCH_RETRY_INTERVAL), if has_failed => {}
             () = stop.cancelled() => {}
         }
     }

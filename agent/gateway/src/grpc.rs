@@ -1,10 +1,9 @@
 //! What the gateway knows of gRPC: statuses and health checks.
 
-use std::fmt::Write as _;
-
 use bytes::{BufMut as _, Bytes};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use prost::Message as _;
 
 use crate::headers;
@@ -15,6 +14,8 @@ const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 /// Maximum length of a status message before encoding. Clients limit metadata to 8 KiB.
 const MESSAGE_MAX: usize = 1_024;
+/// The ASCII characters that are percent-encoded in a status message.
+const MESSAGE_ESCAPES: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
 /// A message starts with a compression flag and its length.
 const PREFIX_BYTES: usize = 5;
 
@@ -42,8 +43,9 @@ pub(crate) struct GrpcCall {
 /// Returns whether a request is a gRPC call. gRPC-Web is ordinary HTTP.
 pub(crate) fn is_call(request: &Parts) -> bool {
     request.version == Version::HTTP_2
-        && headers::text(&request.headers, header::CONTENT_TYPE)
-            .is_some_and(|kind| kind.split(['+', ';']).next() == Some("application/grpc"))
+        && headers::text(&request.headers, header::CONTENT_TYPE).is_some_and(|content_type| {
+            content_type.split(['+', ';']).next() == Some("application/grpc")
+        })
 }
 
 impl GrpcCall {
@@ -75,14 +77,9 @@ pub(crate) fn error_trailers(status: StatusCode, message: &str) -> HeaderMap {
         StatusCode::REQUEST_TIMEOUT | StatusCode::GATEWAY_TIMEOUT => DEADLINE_EXCEEDED,
         _ => INVALID_ARGUMENT,
     };
-    let mut encoded = String::new();
-    for byte in message.bytes().take(MESSAGE_MAX) {
-        if byte.is_ascii_graphic() && byte != b'%' {
-            encoded.push(byte.into());
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
+
+    let truncated = &message.as_bytes()[..message.len().min(MESSAGE_MAX)];
+    let encoded = percent_encode(truncated, MESSAGE_ESCAPES).to_string();
     let message = HeaderValue::try_from(encoded).expect("printable ASCII");
     HeaderMap::from_iter([(STATUS, code.into()), (MESSAGE, message)])
 }

@@ -74,12 +74,15 @@ pub(crate) fn normalize_request(request: &mut Parts, keep_upgrade: bool) {
     let headers = &mut request.headers;
     strip_hop_by_hop(headers, keep_upgrade);
     strip_reserved(headers);
+
     if let Some(authority) = request.uri.authority() {
         set(headers, header::HOST, authority.as_str().into());
     }
+
     if headers.contains_key(header::COOKIE) {
-        let kept = items(headers, header::COOKIE).filter(|one| !one.starts_with(LOGIN_COOKIE));
-        let cookies = kept.collect::<Vec<_>>().join(&b"; "[..]);
+        let forwarded =
+            items(headers, header::COOKIE).filter(|cookie| !cookie.starts_with(LOGIN_COOKIE));
+        let cookies = forwarded.collect::<Vec<_>>().join(&b"; "[..]);
         headers.remove(header::COOKIE);
         if !cookies.is_empty() {
             set(headers, header::COOKIE, cookies);
@@ -104,13 +107,15 @@ pub(crate) fn strip_reserved(headers: &mut HeaderMap) {
 /// is set. `TE: trailers` is kept because gRPC servers require it.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap, keep_upgrade: bool) {
     let upgrade = keep_upgrade.then(|| headers.get(header::UPGRADE).cloned()).flatten();
-    let named: Vec<HeaderName> = items(headers, header::CONNECTION)
+
+    let connection_options: Vec<HeaderName> = items(headers, header::CONNECTION)
         .filter(|option| !option.eq_ignore_ascii_case(b"keep-alive"))
         .filter_map(|option| HeaderName::from_bytes(option).ok())
         .collect();
-    for name in named {
+    for name in connection_options {
         headers.remove(name);
     }
+
     let hop_by_hop = |(name, value): (&HeaderName, &HeaderValue)| match name.as_str() {
         "connection" | "keep-alive" | "transfer-encoding" | "upgrade" => Some(name.clone()),
         "proxy-connection" | "proxy-authenticate" | "proxy-authorization" => Some(name.clone()),
@@ -120,6 +125,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap, keep_upgrade: bool) {
     while let Some(name) = headers.iter().find_map(hop_by_hop) {
         headers.remove(name);
     }
+
     if let Some(upgrade) = upgrade {
         headers.insert(header::UPGRADE, upgrade);
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
@@ -138,6 +144,7 @@ pub(crate) fn add_forwarded(
         let hops = items(headers, FORWARDED_FOR).collect::<Vec<_>>().join(&b", "[..]);
         set(headers, FORWARDED_FOR, hops);
     }
+
     let scheme = if is_https { "https" } else { "http" };
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
     if let Some(name) = prefix {
@@ -155,15 +162,16 @@ fn set(headers: &mut HeaderMap, name: HeaderName, value: Vec<u8>) {
 }
 
 /// Returns the client's request ID if it is short and printable, or otherwise a new one.
-pub(crate) fn request_id(headers: &HeaderMap, fresh: impl FnOnce() -> u64) -> HeaderValue {
-    let given = headers.get(&REQUEST_ID).filter(|value| {
+pub(crate) fn request_id(headers: &HeaderMap, generate: impl FnOnce() -> u64) -> HeaderValue {
+    let client_id = headers.get(&REQUEST_ID).filter(|value| {
         let bytes = value.as_bytes();
         (1..=REQUEST_ID_MAX).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic)
     });
-    given.cloned().unwrap_or_else(|| {
-        let id = fresh();
-        let digits: [u8; 16] =
-            std::array::from_fn(|at| b"0123456789abcdef"[(id >> (60 - 4 * at)) as usize & 15]);
+    client_id.cloned().unwrap_or_else(|| {
+        let id = generate();
+        let digits: [u8; 16] = std::array::from_fn(|index| {
+            b"0123456789abcdef"[(id >> (60 - 4 * index)) as usize & 15]
+        });
         HeaderValue::from_bytes(&digits).expect("hexadecimal digits")
     })
 }

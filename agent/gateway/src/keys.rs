@@ -29,8 +29,8 @@ impl KeyRing {
     /// Returns the keys of `route`. Known keys keep the state of their rate limits.
     pub(crate) fn updated(&self, route: &Route) -> Self {
         let keys = route.keys.iter().map(|key| {
-            let known = self.by_digest.get(&key.digest);
-            let bucket = known.map(|known| Arc::clone(&known.bucket)).unwrap_or_default();
+            let existing = self.by_digest.get(&key.digest);
+            let bucket = existing.map(|existing| Arc::clone(&existing.bucket)).unwrap_or_default();
             (key.digest, ApiKey { name: key.name.clone(), rate: key.rate, bucket })
         });
         Self { is_required: route.requires_key, by_digest: keys.collect() }
@@ -42,19 +42,23 @@ impl KeyRing {
         if !self.is_required {
             return Ok(None);
         }
-        let mut found = None;
+
+        let mut matched_key = None;
         for name in [header::AUTHORIZATION, headers::API_KEY] {
             let values = request.get_all(&name).iter().map(HeaderValue::as_bytes);
             // Comparing digests reveals nothing about a key, however long it takes.
             let key = values
-                .filter_map(|text| if name == headers::API_KEY { Some(text) } else { bearer(text) })
+                .filter_map(
+                    |text| if name == headers::API_KEY { Some(text) } else { bearer_token(text) },
+                )
                 .find_map(|text| self.by_digest.get(&Digest::of(text)));
             if key.is_some() {
                 request.remove(name);
-                found = key;
+                matched_key = key;
             }
         }
-        let key = found.ok_or_else(|| {
+
+        let key = matched_key.ok_or_else(|| {
             let error = "the API key is missing or invalid; send a key from `runyard deploy keys \
                          add` as `Authorization: Bearer KEY` or `x-api-key: KEY`";
             Refusal::new(StatusCode::UNAUTHORIZED, error)
@@ -66,7 +70,7 @@ impl KeyRing {
     }
 }
 
-fn bearer(authorization: &[u8]) -> Option<&[u8]> {
+fn bearer_token(authorization: &[u8]) -> Option<&[u8]> {
     let (scheme, token) = authorization.split_at_checked("bearer ".len())?;
     scheme.eq_ignore_ascii_case(b"bearer ").then(|| token.trim_ascii())
 }
@@ -75,9 +79,9 @@ impl ApiKey {
     /// Counts a request against the key's rate limit.
     pub(crate) fn charge(&self) -> Result<(), Refusal> {
         let Some(rate) = self.rate else { return Ok(()) };
-        let taken =
+        let token =
             self.bucket.lock().unwrap_or_else(PoisonError::into_inner).take(rate, Instant::now());
-        taken.map_err(|wait| {
+        token.map_err(|wait| {
             let error = format!(
                 "key `{}` is limited to {} requests per {}; try again later",
                 self.name, rate.requests, rate.period
@@ -91,7 +95,7 @@ impl ApiKey {
 #[derive(Debug, Default)]
 struct TokenBucket {
     spent: f64,
-    updated: Option<Instant>,
+    updated_at: Option<Instant>,
 }
 
 impl TokenBucket {
@@ -99,11 +103,15 @@ impl TokenBucket {
     fn take(&mut self, rate: RateLimit, now: Instant) -> Result<(), Duration> {
         let capacity = f64::from(rate.requests);
         let per_second = capacity * 1_000.0 / rate.period.0.max(1) as f64;
-        let elapsed = self.updated.replace(now).map_or(Duration::ZERO, |updated| now - updated);
+        let elapsed =
+            self.updated_at.replace(now).map_or(Duration::ZERO, |updated_at| now - updated_at);
         self.spent = (self.spent - elapsed.as_secs_f64() * per_second).clamp(0.0, capacity);
-        let missing = self.spent + 1.0 - capacity;
-        if missing > 0.0 {
-            return Err(Duration::try_from_secs_f64(missing / per_second).unwrap_or(Duration::MAX));
+
+        let missing_tokens = self.spent + 1.0 - capacity;
+        if missing_tokens > 0.0 {
+            return Err(
+                Duration::try_from_secs_f64(missing_tokens / per_second).unwrap_or(Duration::MAX)
+            );
         }
         self.spent += 1.0;
         Ok(())

@@ -41,8 +41,10 @@ pub(crate) struct RollbackLatch {
     pub(crate) deployment: DeploymentName,
     pub(crate) revision: u32,
     /// The revision that serves instead.
-    pub(crate) to: u32,
+    #[serde(rename = "to")]
+    pub(crate) fallback: u32,
     pub(crate) reason: String,
+    /// The number of requests for which the client saw an error.
     pub(crate) affected: u64,
 }
 
@@ -58,9 +60,9 @@ type LatchKey = (ProjectName, DeploymentName);
 #[derive(Debug)]
 pub(crate) struct LatchStore {
     path: PathBuf,
-    known: Mutex<LatchStoreState>,
+    state: Mutex<LatchStoreState>,
     /// Wakes the writer task.
-    pub(crate) unwritten: Arc<Notify>,
+    pub(crate) wake_writer: Arc<Notify>,
     /// Written by the same task.
     pub(crate) baselines: Arc<BaselineStore>,
 }
@@ -68,10 +70,11 @@ pub(crate) struct LatchStore {
 #[derive(Debug, Default)]
 struct LatchStoreState {
     latches: BTreeMap<LatchKey, RollbackLatch>,
-    /// Change counter. Changes up to `written` are on disk.
+    /// Change counter. Changes up to `written` are on disk, and a write was tried up to
+    /// `attempted`.
     changes: u64,
     written: u64,
-    tried: u64,
+    attempted: u64,
     changed_at: BTreeMap<LatchKey, u64>,
 }
 
@@ -90,14 +93,15 @@ impl LatchStore {
                 Err(error) => return Err(LatchError::Unreadable { path, source: Some(error) }),
             },
         };
+
         let latches = latches
             .into_iter()
             .map(|latch| ((latch.project.clone(), latch.deployment.clone()), latch))
             .collect();
-        let known = Mutex::new(LatchStoreState { latches, ..LatchStoreState::default() });
-        let unwritten = Arc::new(Notify::new());
-        let baselines = Arc::new(BaselineStore::open(folder, Arc::clone(&unwritten)));
-        Ok(Self { path, known, unwritten, baselines })
+        let state = Mutex::new(LatchStoreState { latches, ..LatchStoreState::default() });
+        let wake_writer = Arc::new(Notify::new());
+        let baselines = Arc::new(BaselineStore::open(folder, Arc::clone(&wake_writer)));
+        Ok(Self { path, state, wake_writer, baselines })
     }
 
     pub(crate) fn get(
@@ -110,14 +114,14 @@ impl LatchStore {
 
     /// Sets a deployment's latch and wakes the writer task.
     pub(crate) fn set(&self, latch: RollbackLatch) {
-        let mut known = self.lock();
-        known.changes += 1;
+        let mut state = self.lock();
+        state.changes += 1;
         let key = (latch.project.clone(), latch.deployment.clone());
-        let change = known.changes;
-        known.changed_at.insert(key.clone(), change);
-        known.latches.insert(key, latch);
-        drop(known);
-        self.unwritten.notify_one();
+        let change = state.changes;
+        state.changed_at.insert(key.clone(), change);
+        state.latches.insert(key, latch);
+        drop(state);
+        self.wake_writer.notify_one();
     }
 
     /// Returns whether a deployment's latch may be reported, which requires that writing it has
@@ -127,53 +131,45 @@ impl LatchStore {
         project: &ProjectName,
         deployment: &DeploymentName,
     ) -> bool {
-        let known = self.lock();
+        let state = self.lock();
         let key = (project.clone(), deployment.clone());
-        known.changed_at.get(&key).is_none_or(|change| *change <= known.tried)
+        state.changed_at.get(&key).is_none_or(|change| *change <= state.attempted)
     }
 
     /// Persists pending changes. Only a failure to write the latches is an error.
     pub(crate) fn write(&self) -> io::Result<()> {
         self.write_latches()?;
-        self.baselines.write(replace);
+        self.baselines.write(replace_file);
         Ok(())
     }
 
     fn write_latches(&self) -> io::Result<()> {
         let (change, contents) = {
-            let known = self.lock();
-            if known.written == known.changes {
+            let state = self.lock();
+            if state.written == state.changes {
                 return Ok(());
             }
-            let latches = known.latches.values().cloned().collect();
-            (known.changes, LatchFile { version: VERSION, latches })
+            let latches = state.latches.values().cloned().collect();
+            (state.changes, LatchFile { version: VERSION, latches })
         };
-        let result = replace(&self.path, &serde_json::to_vec_pretty(&contents)?);
-        let mut known = self.lock();
-        known.tried = known.tried.max(change);
+
+        let result = replace_file(&self.path, &serde_json::to_vec_pretty(&contents)?);
+        let mut state = self.lock();
+        state.attempted = state.attempted.max(change);
         if result.is_ok() {
-            known.written = known.written.max(change);
+            state.written = state.written.max(change);
         }
         result
     }
 
     fn lock(&self) -> MutexGuard<'_, LatchStoreState> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Replaces a file atomically: writes a temporary file, fsyncs it, renames it and fsyncs the
-/// directory.
-fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temp = path.with_extension("json.new");
-    let mut file = fs::File::create(&temp)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temp, path)?;
-    match path.parent() {
-        Some(folder) => fs::File::open(folder)?.sync_all(),
-        None => Ok(()),
-    }
+fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("json.new");
+    runyard_support::write_atomically(path, &temporary, 0o666, |file| file.write_all(bytes))
 }
 
 #[cfg(test)]
@@ -185,7 +181,7 @@ mod tests {
             project: ProjectName::default_project(),
             deployment: DeploymentName::new("digits").expect("a name"),
             revision,
-            to: 1,
+            fallback: 1,
             reason: "errors".into(),
             affected: 4,
         }

@@ -7,7 +7,7 @@
 //! and rolls back automatically.
 //!
 //! A request passes `server`, `proxy` (with `routing` and `keys`), `retry`, `admission` and
-//! `upstream`. Its response returns through `body`, which tells `watch` the outcome.
+//! `upstream`. Its response returns through `tracked_body`, which reports the outcome to `watch`.
 //!
 //! Invariant: on its own the gateway only rolls back, never forward, and it needs no coordinator to
 //! do so. No client request reaches a revision before that revision has passed its readiness
@@ -16,6 +16,7 @@
 mod admission;
 mod body;
 mod concurrency;
+mod connection_pool;
 mod deployment;
 mod drain;
 mod exchange;
@@ -28,6 +29,7 @@ mod latch;
 mod mirror;
 mod proxy;
 mod readiness;
+mod recent_responses;
 mod redirect;
 mod replica;
 mod request_body;
@@ -40,6 +42,7 @@ mod routing;
 mod server;
 mod slots;
 mod threads;
+mod tracked_body;
 mod traffic_split;
 mod upgrade;
 mod upstream;

@@ -9,33 +9,42 @@ use http::HeaderValue;
 use http_body_util::BodyExt as _;
 use runyard_transport::task;
 
-use crate::body::TrackedBody;
 use crate::exchange::RequestAttempt;
 use crate::headers;
 use crate::request_body::ReplayableBody;
+use crate::tracked_body::TrackedBody;
 use crate::upstream::{Upstream, UpstreamRequest};
 
-/// Maximum number of copies in progress for one revision.
-pub(crate) const COPIES_MAX: usize = 128;
 /// Maximum size of a body that is copied.
 const BODY_MAX: usize = 2 * 1024 * 1024;
 
 /// Copies a request to the shadow revision, if there is one and the request is in its share. Must
 /// be called before the body is read.
-pub(crate) fn copy(upstream: &Arc<Upstream>, request: &UpstreamRequest, real: &mut RequestAttempt) {
-    let deployment = &real.deployment;
-    let Some(original) = real.observation.as_mut().filter(|_| !request.is_upgrade) else { return };
-    let shadow = deployment.choice().draw_shadow(&deployment.shared.draws).cloned();
-    let Some(shadow) = shadow.filter(|shadow| shadow.number != real.revision.number) else {
+pub(crate) fn copy(
+    upstream: &Arc<Upstream>,
+    request: &UpstreamRequest,
+    primary: &mut RequestAttempt,
+) {
+    if request.is_upgrade {
+        return;
+    }
+
+    let deployment = &primary.deployment;
+    let Some(original) = primary.observation.as_mut() else { return };
+    let shadow = deployment.split().draw_shadow(&deployment.shared.rng).cloned();
+    let Some(shadow) = shadow.filter(|shadow| shadow.number != primary.revision.number) else {
         return;
     };
-    let Ok(permit) = Arc::clone(&shadow.copies).try_acquire_owned() else {
+    let Ok(permit) = Arc::clone(&shadow.mirror_permits).try_acquire_owned() else {
         return shadow.slots().reject(Instant::now());
     };
+
     let mut observation = deployment.watch.mirror(original, shadow.number);
-    let (mut parts, grpc, body) =
-        (request.parts.clone(), request.grpc, request.body.copy(BODY_MAX));
+    let mut parts = request.parts.clone();
+    let grpc = request.grpc;
+    let body = request.body.copy(BODY_MAX);
     parts.headers.insert(headers::SHADOW, HeaderValue::from_static("1"));
+
     let (upstream, deployment) = (Arc::clone(upstream), Arc::clone(deployment));
     task::spawn("gateway mirror", async move {
         let _permit = permit;
@@ -43,9 +52,10 @@ pub(crate) fn copy(upstream: &Arc<Upstream>, request: &UpstreamRequest, real: &m
         let now = Instant::now();
         let slot = shadow.slots().acquire(&[], None, now);
         let Ok(replica) = slot else { return shadow.slots().reject(now) };
+
         let mut attempt = RequestAttempt::begin(&deployment, shadow, replica, now);
         observation.restart_clock();
-        (attempt.observation, attempt.is_hidden) = (Some(observation), true);
+        (attempt.observation, attempt.is_hidden_from_client) = (Some(observation), true);
         let body = ReplayableBody::complete(chunks);
         send(&upstream, UpstreamRequest { parts, body, grpc, is_upgrade: false }, attempt).await;
     });
@@ -53,11 +63,12 @@ pub(crate) fn copy(upstream: &Arc<Upstream>, request: &UpstreamRequest, real: &m
 
 async fn send(upstream: &Upstream, request: UpstreamRequest, mut attempt: RequestAttempt) {
     let Ok(response) = upstream.send(&request, &mut attempt).await else {
-        return attempt.settle(true);
+        return attempt.finish(true);
     };
-    if request.is_failed_by(&response) {
-        attempt.failed();
+    if request.is_error_response(&response) {
+        attempt.record_error();
     }
+
     // No client hangs up on an endless stream, so the gateway does.
     let limit = upstream.timeout(&attempt.revision);
     let mut body = TrackedBody::new(response.into_body(), attempt, &request);

@@ -12,8 +12,8 @@ use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use tokio_util::task::TaskTracker;
 
-use crate::admission::Selection;
-use crate::body::{ResponseBody, TrackedBody, full};
+use crate::admission::RevisionSelection;
+use crate::body::{ResponseBody, full};
 use crate::deployment::Deployment;
 use crate::exchange::RequestAttempt;
 use crate::grpc::{self, GrpcCall};
@@ -21,6 +21,7 @@ use crate::headers::{self, ClientOrigin};
 use crate::request_body::ReplayableBody;
 use crate::response::{self, Refusal};
 use crate::routing::{self, Destination, RoutingTable};
+use crate::tracked_body::TrackedBody;
 use crate::upstream::{Upstream, UpstreamBody, UpstreamRequest};
 use crate::{feedback, redirect, retry, upgrade};
 
@@ -46,34 +47,37 @@ impl Proxy {
         let is_upgrade = parts.version == Version::HTTP_11 && headers::is_upgrade(&parts.headers);
         let is_https = origin.is_https(&parts.headers);
         headers::normalize_request(&mut parts, is_upgrade);
+
         let (deployment, is_prefixed) = match self.table.load().find(&parts, is_grpc) {
             Ok(Destination::Root(deployment)) => (deployment, false),
             Ok(Destination::Prefixed(deployment)) => (deployment, true),
             Ok(Destination::Redirect(location)) => return response::redirect(location),
             Err(refusal) => return refusal.into_response(is_grpc),
         };
-        let requested = is_prefixed.then(|| {
+        let original_uri = is_prefixed.then(|| {
             let stripped = routing::strip_prefix(&parts.uri);
             std::mem::replace(&mut parts.uri, stripped)
         });
+
         let selection = match authorize(&deployment, &mut parts, is_grpc) {
             Ok(selection) => selection,
             Err(refusal) => return refusal.into_response(is_grpc),
         };
         if parts.uri.path() == FEEDBACK_PATH {
-            return Box::pin(take_feedback(&deployment, &parts, body)).await;
+            return Box::pin(handle_feedback(&deployment, &parts, body)).await;
         }
 
-        let prefix = requested.as_ref().map(|uri| routing::split_path(uri).0);
-        let id = headers::request_id(&parts.headers, || deployment.shared.draws.next());
+        let prefix = original_uri.as_ref().map(|uri| routing::split_path(uri).0);
+        let id = headers::request_id(&parts.headers, || deployment.shared.rng.next());
         headers::add_forwarded(&mut parts.headers, origin, prefix, is_https);
         parts.headers.insert(headers::REQUEST_ID, id.clone());
         let grpc =
-            is_grpc.then(|| GrpcCall { is_side_by_side: deployment.choice().is_side_by_side() });
+            is_grpc.then(|| GrpcCall { is_side_by_side: deployment.split().is_side_by_side() });
         let request = UpstreamRequest { parts, body: ReplayableBody::new(body), is_upgrade, grpc };
-        let sent = retry::send(&self.upstream, &deployment, &request, selection, &id).await;
-        let mut response = match sent {
-            Ok((response, attempt)) => self.pass_on(response, attempt, &request),
+
+        let result = retry::send(&self.upstream, &deployment, &request, selection, &id).await;
+        let mut response = match result {
+            Ok((response, attempt)) => self.to_client_response(response, attempt, &request),
             Err(refusal) => refusal.into_response(is_grpc),
         };
         redirect::rewrite_location(response.headers_mut(), &request.parts, prefix, is_https);
@@ -81,21 +85,22 @@ impl Proxy {
         response
     }
 
-    fn pass_on(
+    fn to_client_response(
         &self,
         mut response: Response<UpstreamBody>,
         attempt: RequestAttempt,
         request: &UpstreamRequest,
     ) -> Response<ResponseBody> {
-        let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        headers::strip_hop_by_hop(response.headers_mut(), switches);
+        let is_upgraded = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        headers::strip_hop_by_hop(response.headers_mut(), is_upgraded);
         response
             .headers_mut()
             .insert(headers::REVISION, HeaderValue::from(attempt.revision.number));
         *response.version_mut() = Version::default();
+
         response.map(|body| match (body, request.parts.extensions.get::<OnUpgrade>()) {
-            (Either::Left(replica), Some(user)) if switches => {
-                upgrade::join(&self.upgrades, user.clone(), replica, attempt);
+            (Either::Left(replica), Some(client)) if is_upgraded => {
+                upgrade::spawn_tunnel(&self.upgrades, client.clone(), replica, attempt);
                 full("")
             }
             (body, _) => TrackedBody::new(body, attempt, request).boxed_unsync(),
@@ -103,14 +108,14 @@ impl Proxy {
     }
 }
 
-async fn take_feedback(
+async fn handle_feedback(
     deployment: &Deployment,
     request: &Parts,
     body: Incoming,
 ) -> Response<ResponseBody> {
-    let taken = feedback::take(deployment, &request.method, &request.headers, body);
-    tokio::time::timeout(FEEDBACK_TIMEOUT, taken).await.unwrap_or_else(|_| {
-        response::refused(StatusCode::REQUEST_TIMEOUT, "timed out waiting for the request body")
+    let handling = feedback::handle(deployment, &request.method, &request.headers, body);
+    tokio::time::timeout(FEEDBACK_TIMEOUT, handling).await.unwrap_or_else(|_| {
+        response::json_error(StatusCode::REQUEST_TIMEOUT, "timed out waiting for the request body")
     })
 }
 
@@ -119,14 +124,16 @@ fn authorize(
     deployment: &Deployment,
     request: &mut Parts,
     is_grpc: bool,
-) -> Result<Selection, Refusal> {
-    let (split, keys) = (deployment.choice(), deployment.keys.load());
+) -> Result<RevisionSelection, Refusal> {
+    let split = deployment.split();
+    let keys = deployment.keys.load();
     // The sticky header may be the one that holds the key, which is removed next.
-    let selection = Selection::of(&request.headers, &split);
+    let selection = RevisionSelection::from_headers(&request.headers, &split);
     let key = keys.authenticate(&mut request.headers)?;
     if request.uri.path() == FEEDBACK_PATH {
         return selection;
     }
+
     if request.method == Method::CONNECT || request.uri.path().is_empty() {
         let error = "the gateway is not a forward proxy; request a path";
         return Err(Refusal::new(StatusCode::BAD_REQUEST, error));

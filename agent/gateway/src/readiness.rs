@@ -8,19 +8,20 @@ use http::{Request, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
+use runyard_support::error_chain;
+use runyard_transport::retry::Backoff;
 
 use crate::body::BoxError;
 use crate::deployment::Deployment;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
 use crate::warm_up::{self, WarmUpRequest};
-use crate::{grpc, upstream};
+use crate::{connection_pool, grpc, upstream};
 
 type ProbeClient = Client<HttpConnector, Full<Bytes>>;
 
-/// Initial delay between probes. It doubles up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The delays between probes.
+const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// Timeout for one request to the readiness path.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one warm-up request if the revision sets no limit. It is long because the first
@@ -36,23 +37,23 @@ pub(crate) async fn keep_probing(
     revision: Arc<Revision>,
     replica: Arc<ReplicaState>,
 ) {
-    let gone = replica.gone.clone();
+    let stop_probing = replica.stop_probing.clone();
     let probing = async {
         loop {
             probe_until_ready(&deployment, &revision, &replica).await;
             replica.set_ready();
             tracing::info!(
                 deployment = %deployment.name, revision = revision.number,
-                replica = %replica.replica.task, "replica is ready"
+                replica = %replica.spec.task, "replica is ready"
             );
             deployment.readiness_changed();
-            replica.doubted.notified().await;
+            replica.reprobe.notified().await;
         }
     };
     // Cancel-safe: dropping a probe midway loses nothing.
     tokio::select! {
         () = probing => {}
-        () = gone.cancelled() => {}
+        () = stop_probing.cancelled() => {}
     }
 }
 
@@ -60,12 +61,13 @@ async fn probe_until_ready(deployment: &Deployment, revision: &Revision, replica
     // Its connections close on return, so that they do not occupy a single-threaded server.
     let client = &upstream::hyper_client(revision.spec().grpc);
     let warm_ups = warm_up::parse(&revision.spec().ready.warm_up);
-    let mut pause = PAUSE;
+
+    let mut attempt = 0;
     loop {
-        let left = time_left(revision);
+        let remaining = time_left(revision);
         let outcome = match &warm_ups {
             Err(error) => Err(error.to_string()),
-            Ok(warm_ups) => probe(revision, replica, warm_ups, client, left).await,
+            Ok(warm_ups) => probe(revision, replica, warm_ups, client, remaining).await,
         };
         match outcome {
             Ok(()) => return,
@@ -73,10 +75,11 @@ async fn probe_until_ready(deployment: &Deployment, revision: &Revision, replica
                 let mut status = revision.status();
                 // A failed revision keeps its original failure reason.
                 if !status.failed {
-                    status.detail = format!("{}: {problem}", replica.replica.task);
+                    status.detail = format!("{}: {problem}", replica.spec.task);
                 }
             }
         }
+
         if revision.fail_if_readiness_timed_out(Instant::now()) {
             tracing::warn!(
                 deployment = %deployment.name, revision = revision.number,
@@ -84,17 +87,19 @@ async fn probe_until_ready(deployment: &Deployment, revision: &Revision, replica
             );
             deployment.readiness_changed();
         }
-        let left = time_left(revision).filter(|left| !left.is_zero());
-        tokio::time::sleep(left.map_or(pause, |left| pause.min(left))).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+
+        let remaining = time_left(revision).filter(|remaining| !remaining.is_zero());
+        let pause = PROBE_BACKOFF.ceiling(attempt);
+        tokio::time::sleep(remaining.map_or(pause, |remaining| pause.min(remaining))).await;
+        attempt = attempt.saturating_add(1);
     }
 }
 
 /// Returns the time left until the readiness deadline, or `None` if there is no limit.
 fn time_left(revision: &Revision) -> Option<Duration> {
-    let within = revision.ready_within()?;
+    let timeout = revision.readiness_timeout()?;
     let since = revision.status().unready_since;
-    Some(since.map_or(within, |s| within.saturating_sub(s.elapsed())))
+    Some(since.map_or(timeout, |start| timeout.saturating_sub(start.elapsed())))
 }
 
 async fn probe(
@@ -102,35 +107,39 @@ async fn probe(
     replica: &ReplicaState,
     warm_ups: &[WarmUpRequest],
     client: &ProbeClient,
-    left: Option<Duration>,
+    remaining: Option<Duration>,
 ) -> Result<(), String> {
     // A serving revision is still probed after its deadline has passed.
-    let left = left.filter(|left| !left.is_zero());
-    let deadline = |most: Duration| left.map_or(most, |left| left.min(most));
-    let address = &replica.replica.address;
+    let remaining = remaining.filter(|remaining| !remaining.is_zero());
+    let capped = |limit: Duration| remaining.map_or(limit, |remaining| remaining.min(limit));
+    let address = &replica.spec.address;
     let spec = Arc::clone(&revision.spec());
+
     if spec.ready.checked_by_agent {
-        upstream::connect(address).await.map_err(|error| format!("failed to connect: {error}"))?;
+        connection_pool::connect(address)
+            .await
+            .map_err(|error| format!("failed to connect: {error}"))?;
     } else if spec.grpc {
         let check = check_grpc(client, address, &spec.ready.health_service);
-        tokio::time::timeout(deadline(PROBE_TIMEOUT), check)
+        tokio::time::timeout(capped(PROBE_TIMEOUT), check)
             .await
             .unwrap_or_else(|_| Err("timed out".into()))
             .map_err(|error| format!("gRPC health check: {}", error_chain(&*error)))?;
     } else {
-        check_path(client, address, &spec.ready.path, deadline(PROBE_TIMEOUT)).await?;
+        check_path(client, address, &spec.ready.path, capped(PROBE_TIMEOUT)).await?;
     }
-    for (at, request) in warm_ups.iter().enumerate() {
-        let status = ask(client, address, request, deadline(WARM_UP_TIMEOUT)).await?;
-        let good = match request.expect_status {
+
+    for (index, request) in warm_ups.iter().enumerate() {
+        let status = send_request(client, address, request, capped(WARM_UP_TIMEOUT)).await?;
+        let is_expected = match request.expect_status {
             Some(expected) => status == expected,
             None => (200..300).contains(&status),
         };
-        if !good {
-            let expected = request.expect_status.map_or("2xx".to_owned(), |s| s.to_string());
+        if !is_expected {
+            let expected = request.expect_status.map_or("2xx".to_owned(), |code| code.to_string());
             return Err(format!(
                 "warm-up request {} ({} {}) returned {status}, expected {expected}",
-                at + 1,
+                index + 1,
                 request.method,
                 request.path
             ));
@@ -143,7 +152,7 @@ async fn check_path(
     client: &ProbeClient,
     address: &str,
     path: &str,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<(), String> {
     let health = WarmUpRequest {
         method: http::Method::GET,
@@ -152,7 +161,7 @@ async fn check_path(
         body: Bytes::new(),
         expect_status: None,
     };
-    match ask(client, address, &health, within).await? {
+    match send_request(client, address, &health, timeout).await? {
         200..300 => Ok(()),
         ..500 if path.is_empty() => Ok(()),
         status => Err(format!("GET {} returned {status}", health.path)),
@@ -171,43 +180,33 @@ async fn check_grpc(client: &ProbeClient, address: &str, service: &str) -> Resul
 }
 
 /// Sends a request, reads the whole response and returns its status code.
-async fn ask(
+async fn send_request(
     client: &ProbeClient,
     address: &str,
     request: &WarmUpRequest,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<u16, String> {
-    let what = || format!("{} {}", request.method, request.path);
+    let request_line = || format!("{} {}", request.method, request.path);
     let uri: Uri = format!("http://{address}{}", request.path)
         .parse()
-        .map_err(|error| format!("{} at {address}: {error}", what()))?;
+        .map_err(|error| format!("{} at {address}: {error}", request_line()))?;
     let mut message = Request::new(Full::new(request.body.clone()));
     *message.method_mut() = request.method.clone();
     *message.uri_mut() = uri;
     message.headers_mut().extend(request.headers.iter().cloned());
-    let answer = async {
-        let answer = client.request(message).await.map_err(|error| error_chain(&error))?;
-        let status = answer.status().as_u16();
-        let mut body = answer.into_body();
+
+    let exchange = async {
+        let response = client.request(message).await.map_err(|error| error_chain(&error))?;
+        let status = response.status().as_u16();
+        let mut body = response.into_body();
         while let Some(frame) = body.frame().await {
             frame.map_err(|error| error_chain(&error))?;
         }
         Ok(status)
     };
-    match tokio::time::timeout(within, answer).await {
+    match tokio::time::timeout(timeout, exchange).await {
         Ok(Ok(status)) => Ok(status),
-        Ok(Err::<_, String>(error)) => Err(format!("{}: {error}", what())),
-        Err(_) => Err(format!("{}: timed out after {} ms", what(), within.as_millis())),
+        Ok(Err::<_, String>(error)) => Err(format!("{}: {error}", request_line())),
+        Err(_) => Err(format!("{}: timed out after {} ms", request_line(), timeout.as_millis())),
     }
-}
-
-/// Formats an error and its causes on one line.
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text += &format!(": {error}");
-        cause = error.source();
-    }
-    text
 }

@@ -20,7 +20,8 @@ pub(crate) fn rewrite_location(
     let Some(location) = response.get_mut(header::LOCATION) else { return };
     let host = headers::text(&request.headers, header::HOST);
     let text = std::str::from_utf8(location.as_bytes()).ok();
-    let text = text.and_then(|text| rewritten(text, host, request.uri.path(), prefix, is_tls));
+    let text =
+        text.and_then(|text| client_location(text, host, request.uri.path(), prefix, is_tls));
     if let Some(value) = text.and_then(|text| HeaderValue::try_from(text).ok()) {
         *location = value;
     }
@@ -28,10 +29,10 @@ pub(crate) fn rewrite_location(
 
 /// Returns `location` with the client's scheme and the prefix. Returns `None` if it is relative or
 /// names another host.
-fn rewritten(
+fn client_location(
     location: &str,
     host: Option<&str>,
-    requested: &str,
+    requested_path: &str,
     prefix: Option<&str>,
     is_tls: bool,
 ) -> Option<String> {
@@ -44,16 +45,20 @@ fn rewritten(
         }
         None => location.starts_with('/').then_some(location)?,
     };
+
     let path = target.split(['?', '#']).next()?;
     // A redirect that only adds or removes a slash lacks the prefix, even if the route happens to
     // be named like the deployment.
-    let is_same_route = path.trim_end_matches('/') == requested.trim_end_matches('/');
-    let missing = prefix.filter(|_| path.split('/').nth(1) != prefix || is_same_route);
-    let missing = missing.map(|name| format!("/{name}")).unwrap_or_default();
+    let is_same_route = path.trim_end_matches('/') == requested_path.trim_end_matches('/');
+    let missing_prefix = match prefix {
+        Some(name) if path.split('/').nth(1) != prefix || is_same_route => format!("/{name}"),
+        _ => String::new(),
+    };
+
     let origin = location.strip_suffix(target)?;
-    Some(match origin.strip_prefix("http://").filter(|_| is_tls) {
-        Some(authority) => format!("https://{authority}{missing}{target}"),
-        None => format!("{origin}{missing}{target}"),
+    Some(match origin.strip_prefix("http://") {
+        Some(authority) if is_tls => format!("https://{authority}{missing_prefix}{target}"),
+        _ => format!("{origin}{missing_prefix}{target}"),
     })
 }
 
@@ -76,7 +81,7 @@ mod tests {
             ("/a", "https://login.example/a", None),
             ("/a", "//gw:8080/a", None),
         ] {
-            let found = rewritten(location, Some("gw:80"), requested, Some("digits"), false);
+            let found = client_location(location, Some("gw:80"), requested, Some("digits"), false);
             assert_eq!(found.as_deref().unwrap_or(location), expected.unwrap_or(location));
         }
     }
@@ -90,7 +95,7 @@ mod tests {
             ("http://other/a", None, "http://other/a"),
             ("/b", None, "/b"),
         ] {
-            let found = rewritten(location, Some("gw"), "/a", prefix, true);
+            let found = client_location(location, Some("gw"), "/a", prefix, true);
             assert_eq!(found.as_deref().unwrap_or(location), expected);
         }
     }

@@ -7,37 +7,37 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use crate::connection_pool::ConnectionPool;
 use crate::route::Replica;
-use crate::upstream::ConnectionPool;
 
 #[derive(Debug)]
 pub(crate) struct ReplicaState {
-    pub(crate) replica: Replica,
+    pub(crate) spec: Replica,
     /// Changed only while the revision's slots are locked.
     pub(crate) in_flight: AtomicU32,
     pub(crate) pool: ConnectionPool,
     /// When the replica left the route, and its drain timeout.
-    left: OnceLock<(Instant, Duration)>,
+    removal: OnceLock<(Instant, Duration)>,
     /// The replica passed its readiness checks, and no connection to it has failed since.
     ready: AtomicBool,
     was_ready: AtomicBool,
     /// Wakes the replica's prober when a connection has failed.
-    pub(crate) doubted: Notify,
+    pub(crate) reprobe: Notify,
     /// Stops the replica's prober.
-    pub(crate) gone: CancellationToken,
+    pub(crate) stop_probing: CancellationToken,
 }
 
 impl ReplicaState {
-    pub(crate) fn new(replica: Replica) -> Self {
+    pub(crate) fn new(spec: Replica) -> Self {
         Self {
-            replica,
+            spec,
             in_flight: AtomicU32::new(0),
             pool: ConnectionPool::default(),
-            left: OnceLock::new(),
+            removal: OnceLock::new(),
             ready: AtomicBool::new(false),
             was_ready: AtomicBool::new(false),
-            doubted: Notify::new(),
-            gone: CancellationToken::new(),
+            reprobe: Notify::new(),
+            stop_probing: CancellationToken::new(),
         }
     }
 
@@ -46,23 +46,25 @@ impl ReplicaState {
     }
 
     /// Records that the replica gets no more requests, and stops its prober.
-    pub(crate) fn leave(&self, drain: Duration) {
-        self.left.get_or_init(|| (Instant::now(), drain));
-        self.gone.cancel();
+    pub(crate) fn start_draining(&self, drain_timeout: Duration) {
+        self.removal.get_or_init(|| (Instant::now(), drain_timeout));
+        self.stop_probing.cancel();
     }
 
-    pub(crate) fn has_left(&self) -> bool {
-        self.left.get().is_some()
+    pub(crate) fn is_draining(&self) -> bool {
+        self.removal.get().is_some()
     }
 
     /// Returns whether the replica is routed or draining. Once false, it stays false.
     pub(crate) fn is_in_use(&self, now: Instant) -> bool {
-        self.left.get().is_none_or(|(since, drain)| self.load() > 0 && now - *since < *drain)
+        self.removal
+            .get()
+            .is_none_or(|(since, drain_timeout)| self.load() > 0 && now - *since < *drain_timeout)
     }
 
     /// Returns whether the replica has ever been ready and is not in `tried`.
     pub(crate) fn is_untried(&self, tried: &[Arc<Self>]) -> bool {
-        self.was_ready() && !tried.iter().any(|other| std::ptr::eq(&**other, self))
+        self.was_ready() && !tried.iter().any(|candidate| std::ptr::eq(&**candidate, self))
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -80,11 +82,11 @@ impl ReplicaState {
 
     /// Marks the replica as unready after a connection failure, until it passes another probe.
     /// Returns whether it was ready before.
-    pub(crate) fn mark_replica_unready(&self) -> bool {
-        let was = self.ready.swap(false, Ordering::AcqRel);
-        if was {
-            self.doubted.notify_one();
+    pub(crate) fn mark_unready(&self) -> bool {
+        let was_ready = self.ready.swap(false, Ordering::AcqRel);
+        if was_ready {
+            self.reprobe.notify_one();
         }
-        was
+        was_ready
     }
 }

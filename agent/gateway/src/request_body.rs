@@ -24,11 +24,11 @@ pub(crate) struct ReplayableBody(Option<Arc<Mutex<ReplayState>>>);
 
 #[derive(Debug)]
 struct ReplayState {
-    rest: Option<Incoming>,
-    kept: Vec<Bytes>,
+    unread: Option<Incoming>,
+    buffered: Vec<Bytes>,
     read_bytes: usize,
-    /// Once more bytes than this have been read, `kept` is discarded.
-    kept_bytes_max: usize,
+    /// Once more bytes than this have been read, `buffered` is discarded.
+    buffered_bytes_max: usize,
     trailers: Option<http::HeaderMap>,
     /// Receives the complete body.
     copy: Option<oneshot::Sender<Vec<Bytes>>>,
@@ -36,17 +36,17 @@ struct ReplayState {
     is_broken: bool,
     /// The number of the latest attempt. Only that attempt receives bytes; an earlier attempt that
     /// still polls gets an error.
-    sending: u64,
+    latest_attempt: u64,
     awaited: AwaitedParty,
     /// When `awaited` was last set or data last passed through.
-    since: Instant,
+    last_progress: Instant,
 }
 
 /// The side that the gateway is waiting for while it forwards a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AwaitedParty {
     /// The client has to send more of the body.
-    User,
+    Client,
     /// The replica has to read the available body data or respond.
     Replica,
 }
@@ -60,44 +60,44 @@ impl ReplayableBody {
         Self::from_parts(chunks, None)
     }
 
-    fn from_parts(kept: Vec<Bytes>, rest: Option<Incoming>) -> Self {
-        if kept.is_empty() && rest.is_none() {
+    fn from_parts(buffered: Vec<Bytes>, unread: Option<Incoming>) -> Self {
+        if buffered.is_empty() && unread.is_none() {
             return Self(None);
         }
         Self(Some(Arc::new(Mutex::new(ReplayState {
-            rest,
-            kept,
+            unread,
+            buffered,
             read_bytes: 0,
-            kept_bytes_max: REPLAY_MAX,
+            buffered_bytes_max: REPLAY_MAX,
             trailers: None,
             copy: None,
             is_broken: false,
-            sending: 0,
+            latest_attempt: 0,
             awaited: AwaitedParty::Replica,
-            since: Instant::now(),
+            last_progress: Instant::now(),
         }))))
     }
 
     /// Returns a channel that receives the body once it has passed through. The channel closes if
     /// the body exceeds `bytes_max` or is not read to its end.
     pub(crate) fn copy(&self, bytes_max: usize) -> oneshot::Receiver<Vec<Bytes>> {
-        let (send, receive) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         match self.lock() {
-            Some(mut state) => (state.copy, state.kept_bytes_max) = (Some(send), bytes_max),
-            None => drop(send.send(Vec::new())),
+            Some(mut state) => (state.copy, state.buffered_bytes_max) = (Some(sender), bytes_max),
+            None => drop(sender.send(Vec::new())),
         }
-        receive
+        receiver
     }
 
-    /// Idle timeout: completes when one side has made no progress for `within`, and returns that
+    /// Idle timeout: completes when one side has made no progress for `timeout`, and returns that
     /// side.
-    pub(crate) async fn overdue(&self, within: Duration) -> AwaitedParty {
-        let mut left = within;
+    pub(crate) async fn idle_timeout(&self, timeout: Duration) -> AwaitedParty {
+        let mut remaining = timeout;
         loop {
-            tokio::time::sleep(left).await;
+            tokio::time::sleep(remaining).await;
             let Some(state) = self.lock() else { return AwaitedParty::Replica };
-            left = within.saturating_sub(state.since.elapsed());
-            if left.is_zero() {
+            remaining = timeout.saturating_sub(state.last_progress.elapsed());
+            if remaining.is_zero() {
                 return state.awaited;
             }
         }
@@ -105,7 +105,8 @@ impl ReplayableBody {
 
     /// Returns whether the body can still be replayed in full for a retry.
     pub(crate) fn can_replay_body(&self) -> bool {
-        self.lock().is_none_or(|state| state.read_bytes <= state.kept_bytes_max && !state.is_broken)
+        self.lock()
+            .is_none_or(|state| state.read_bytes <= state.buffered_bytes_max && !state.is_broken)
     }
 
     /// Returns whether the client failed to deliver the body.
@@ -113,13 +114,13 @@ impl ReplayableBody {
         self.lock().is_some_and(|state| state.is_broken)
     }
 
-    pub(crate) fn send(&self) -> AttemptBody {
-        let number = self.lock().map_or(0, |mut state| {
-            state.sending += 1;
-            state.turn(AwaitedParty::Replica);
-            state.sending
+    pub(crate) fn begin_attempt(&self) -> AttemptBody {
+        let attempt_number = self.lock().map_or(0, |mut state| {
+            state.latest_attempt += 1;
+            state.wait_for(AwaitedParty::Replica);
+            state.latest_attempt
         });
-        AttemptBody { source: self.clone(), number, sent_frames: 0 }
+        AttemptBody { source: self.clone(), attempt_number, sent_frames: 0 }
     }
 
     fn lock(&self) -> Option<MutexGuard<'_, ReplayState>> {
@@ -130,51 +131,56 @@ impl ReplayableBody {
 type NextFrame = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 impl ReplayState {
-    fn turn(&mut self, awaited: AwaitedParty) {
-        (self.awaited, self.since) = (awaited, Instant::now());
+    fn wait_for(&mut self, awaited: AwaitedParty) {
+        (self.awaited, self.last_progress) = (awaited, Instant::now());
     }
 
     /// Returns the buffered frame with this index.
     fn replay(&self, index: usize) -> Option<Frame<Bytes>> {
-        let trailers = self.trailers.as_ref().filter(|_| index == self.kept.len());
-        let data = self.kept.get(index).cloned().map(Frame::data);
-        data.or_else(|| trailers.cloned().map(Frame::trailers))
+        match self.buffered.get(index) {
+            Some(data) => Some(Frame::data(data.clone())),
+            None if index == self.buffered.len() => self.trailers.clone().map(Frame::trailers),
+            None => None,
+        }
     }
 
     fn poll_client(&mut self, context: &mut Context<'_>) -> NextFrame {
-        let Some(rest) = &mut self.rest else { return Poll::Ready(None) };
-        let frame = Pin::new(&mut *rest).poll_frame(context);
-        let (is_last, missing_bytes) = (rest.is_end_stream(), rest.size_hint().lower());
+        let Some(unread) = &mut self.unread else { return Poll::Ready(None) };
+        let frame = Pin::new(&mut *unread).poll_frame(context);
+        let is_last = unread.is_end_stream();
+        let missing_bytes = unread.size_hint().lower();
         if frame.is_pending() && self.awaited == AwaitedParty::Replica {
-            self.turn(AwaitedParty::User);
+            self.wait_for(AwaitedParty::Client);
         }
+
         let mut frame = ready!(frame).transpose().inspect_err(|_| self.is_broken = true)?;
         // An HTTP/2 client can end a stream early without an error.
         if frame.is_none() && missing_bytes > 0 {
             self.is_broken = true;
             return Poll::Ready(Some(Err("the body is shorter than its content-length".into())));
         }
-        self.turn(AwaitedParty::Replica);
+
+        self.wait_for(AwaitedParty::Replica);
         if let Some(frame) = &mut frame {
-            self.keep(frame);
+            self.buffer_frame(frame);
         }
         if is_last || frame.as_ref().is_none_or(Frame::is_trailers) {
-            self.rest = None;
+            self.unread = None;
             if let Some(copy) = self.copy.take() {
-                let _ = copy.send(self.kept.clone());
+                let _ = copy.send(self.buffered.clone());
             }
         }
         Poll::Ready(frame.map(Ok))
     }
 
-    fn keep(&mut self, frame: &mut Frame<Bytes>) {
+    fn buffer_frame(&mut self, frame: &mut Frame<Bytes>) {
         if let Some(data) = frame.data_ref() {
             // Empty frames count too, so that their number is bounded.
             self.read_bytes += data.len().max(1);
-            if self.read_bytes > self.kept_bytes_max {
-                (self.kept, self.copy) = (Vec::new(), None);
+            if self.read_bytes > self.buffered_bytes_max {
+                (self.buffered, self.copy) = (Vec::new(), None);
             } else {
-                self.kept.push(data.clone());
+                self.buffered.push(data.clone());
             }
         } else if let Some(trailers) = frame.trailers_mut() {
             headers::strip_reserved(trailers);
@@ -187,7 +193,7 @@ impl ReplayState {
 #[derive(Debug)]
 pub(crate) struct AttemptBody {
     source: ReplayableBody,
-    number: u64,
+    attempt_number: u64,
     sent_frames: usize,
 }
 
@@ -198,9 +204,10 @@ impl Body for AttemptBody {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> NextFrame {
         let this = self.get_mut();
         let Some(mut source) = this.source.lock() else { return Poll::Ready(None) };
-        if source.sending != this.number {
+        if source.latest_attempt != this.attempt_number {
             return Poll::Ready(Some(Err("superseded by a retry".into())));
         }
+
         let frame = match source.replay(this.sent_frames) {
             Some(frame) => Some(Ok(frame)),
             None => ready!(source.poll_client(context)),
@@ -211,18 +218,21 @@ impl Body for AttemptBody {
 
     fn is_end_stream(&self) -> bool {
         self.source.lock().is_none_or(|source| {
-            source.sending == self.number
-                && source.rest.is_none()
+            source.latest_attempt == self.attempt_number
+                && source.unread.is_none()
                 && source.replay(self.sent_frames).is_none()
         })
     }
 
     fn size_hint(&self) -> SizeHint {
         let Some(source) = self.source.lock() else { return SizeHint::with_exact(0) };
-        let kept: usize = source.kept.iter().skip(self.sent_frames).map(Bytes::len).sum();
-        let rest = source.rest.as_ref().map_or(Some(0), |rest| rest.size_hint().exact());
         // HTTP/1.1 has trailers only after a body of unknown length.
-        let rest = rest.filter(|_| source.trailers.is_none());
-        rest.map(|rest| SizeHint::with_exact(rest + kept as u64)).unwrap_or_default()
+        if source.trailers.is_some() {
+            return SizeHint::default();
+        }
+
+        let buffered: usize = source.buffered.iter().skip(self.sent_frames).map(Bytes::len).sum();
+        let unread = source.unread.as_ref().map_or(Some(0), |unread| unread.size_hint().exact());
+        unread.map(|unread| SizeHint::with_exact(unread + buffered as u64)).unwrap_or_default()
     }
 }

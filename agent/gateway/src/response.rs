@@ -8,31 +8,31 @@ use serde_json::{Value, json};
 use crate::body::{ResponseBody, full};
 use crate::grpc;
 
-fn answer(status: StatusCode, body: &Value) -> Response<ResponseBody> {
-    let mut answer = Response::new(full(format!("{body}\n")));
-    *answer.status_mut() = status;
+fn json_response(status: StatusCode, body: &Value) -> Response<ResponseBody> {
+    let mut response = Response::new(full(format!("{body}\n")));
+    *response.status_mut() = status;
     let json = HeaderValue::from_static("application/json");
-    answer.headers_mut().insert(header::CONTENT_TYPE, json);
+    response.headers_mut().insert(header::CONTENT_TYPE, json);
     let nosniff = HeaderValue::from_static("nosniff");
-    answer.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
-    answer
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
+    response
 }
 
 pub(crate) fn ok(body: &Value) -> Response<ResponseBody> {
-    answer(StatusCode::OK, body)
+    json_response(StatusCode::OK, body)
 }
 
-pub(crate) fn refused(status: StatusCode, error: &str) -> Response<ResponseBody> {
-    answer(status, &json!({ "error": error }))
+pub(crate) fn json_error(status: StatusCode, error: &str) -> Response<ResponseBody> {
+    json_response(status, &json!({ "error": error }))
 }
 
 /// Returns a redirect that keeps the method and the body, and is not cached.
 pub(crate) fn redirect(location: HeaderValue) -> Response<ResponseBody> {
-    let mut answer = Response::new(full(""));
-    *answer.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-    answer.headers_mut().insert(header::LOCATION, location);
-    answer.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    answer
+    let mut response = Response::new(full(""));
+    *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
+    response.headers_mut().insert(header::LOCATION, location);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
 }
 
 /// Why a request gets no response from a replica. It becomes JSON or a gRPC status.
@@ -64,9 +64,10 @@ impl Refusal {
         let mut response = match reason {
             Some(reason) if is_grpc => trailers_only(status, &format!("{error}: {reason}")),
             None if is_grpc => trailers_only(status, &error),
-            Some(reason) => answer(status, &json!({ "error": error, "reason": reason })),
-            None => refused(status, &error),
+            Some(reason) => json_response(status, &json!({ "error": error, "reason": reason })),
+            None => json_error(status, &error),
         };
+
         let headers = response.headers_mut();
         if let Some(wait) = retry_after {
             headers.insert(header::RETRY_AFTER, (wait.as_secs_f64().ceil() as u64).max(1).into());

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use http::{HeaderValue, Response, StatusCode};
 
-use crate::admission::{Selection, admit};
+use crate::admission::{RevisionSelection, admit};
 use crate::deployment::Deployment;
 use crate::exchange::RequestAttempt;
 use crate::replica::ReplicaState;
@@ -15,7 +15,7 @@ use crate::upstream::{SendError, Upstream, UpstreamBody, UpstreamRequest};
 use crate::{grpc, mirror};
 
 /// Maximum number of attempts per request, including the first.
-const TRIES_MAX: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
 type SendResult = Result<Response<UpstreamBody>, SendError>;
 
@@ -24,7 +24,7 @@ pub(crate) async fn send(
     upstream: &Arc<Upstream>,
     deployment: &Arc<Deployment>,
     request: &UpstreamRequest,
-    selection: Selection,
+    selection: RevisionSelection,
     id: &HeaderValue,
 ) -> Result<(Response<UpstreamBody>, RequestAttempt), Refusal> {
     let mut failures = FailedAttempts::default();
@@ -34,31 +34,37 @@ pub(crate) async fn send(
             .await
             .inspect_err(|_| failures.unmark_rescued())?;
         mirror::copy(upstream, request, &mut attempt);
-        let sent = upstream.send(request, &mut attempt).await;
-        if let Err(error) = &sent {
+        let result = upstream.send(request, &mut attempt).await;
+        if let Err(error) = &result {
             if error.status().is_client_error() {
                 attempt.observation = None;
                 return Err(Refusal::new(error.status(), error.to_string()));
             }
             tracing::debug!(
                 deployment = %deployment.name, revision = attempt.revision.number,
-                replica = %attempt.replica.replica.task, %error, "request to replica failed"
+                replica = %attempt.replica.spec.task, %error, "request to replica failed"
             );
         }
-        next = may_repeat(request, &sent).then(|| failures.retry(&attempt, selection)).flatten();
+
+        next = may_retry(request, &result)
+            .then(|| failures.next_revision(&attempt, selection))
+            .flatten();
         if next.is_some() {
-            attempt.is_hidden = true;
-            attempt.settle(true);
+            attempt.is_hidden_from_client = true;
+            attempt.finish(true);
             continue;
         }
-        let is_error = sent.as_ref().map_or(true, |response| request.is_failed_by(response));
+
+        let is_error = result.as_ref().map_or(true, |response| request.is_error_response(response));
         attempt.accept_feedback(id, is_error);
         if is_error {
             failures.unmark_rescued();
-            attempt.failed();
+            attempt.record_error();
         }
-        let (number, name) = (attempt.revision.number, &deployment.name);
-        return sent.map(|response| (response, attempt)).map_err(|error| {
+
+        let number = attempt.revision.number;
+        let name = &deployment.name;
+        return result.map(|response| (response, attempt)).map_err(|error| {
             let message = format!("no response from revision {number} of `{name}`: {error}");
             Refusal::new(error.status(), message)
         });
@@ -66,12 +72,12 @@ pub(crate) async fn send(
 }
 
 /// Returns whether an attempt failed in a way that allows another.
-fn may_repeat(request: &UpstreamRequest, sent: &SendResult) -> bool {
+fn may_retry(request: &UpstreamRequest, result: &SendResult) -> bool {
     let is_unavailable = |response: &Response<UpstreamBody>| {
         matches!(response.status(), StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE)
             || request.grpc.is_some() && grpc::is_unavailable(response.headers())
     };
-    let is_safe = match sent {
+    let is_safe = match result {
         Ok(response) => is_unavailable(response) && request.is_idempotent(),
         Err(SendError::Unreachable(_)) => true,
         Err(_) => request.is_idempotent(),
@@ -90,25 +96,35 @@ struct FailedAttempts {
 impl FailedAttempts {
     /// Returns the revision on which to retry, or `None` if no retry is possible. Prefers the same
     /// revision if that serves alone, and otherwise uses the fallback revision.
-    fn retry(&mut self, failed: &RequestAttempt, selection: Selection) -> Option<Arc<Revision>> {
-        if self.revisions.len() + 1 >= TRIES_MAX {
+    fn next_revision(
+        &mut self,
+        failed: &RequestAttempt,
+        selection: RevisionSelection,
+    ) -> Option<Arc<Revision>> {
+        if self.revisions.len() + 1 >= ATTEMPTS_MAX {
             return None;
         }
-        let own = &failed.revision;
+
+        let failed_revision = &failed.revision;
         // An autoscaled revision holds the request, and the same replica may come back.
-        if failed.replica.is_ready() || !own.holds_requests() {
+        if failed.replica.is_ready() || !failed_revision.queues_while_starting() {
             self.replicas.push(Arc::clone(&failed.replica));
         }
+
         // Reload the split, because this failure may just have shifted the traffic.
-        let split = failed.deployment.choice();
+        let split = failed.deployment.split();
         let candidates = match selection {
-            Selection::Preview(number) => [split.preview(number), None],
-            Selection::Weighted { .. } => {
-                [(split.shares.of(own.number) >= 1.0).then_some(own), split.serving.as_ref()]
-            }
+            RevisionSelection::Preview(number) => [split.preview(number), None],
+            RevisionSelection::Weighted { .. } => [
+                (split.shares.share_of(failed_revision.number) >= 1.0).then_some(failed_revision),
+                split.serving.as_ref(),
+            ],
         };
-        let next = candidates.into_iter().flatten().find(|one| one.can_retry(&self.replicas))?;
-        self.revisions.push(Arc::clone(own));
+        let next = candidates
+            .into_iter()
+            .flatten()
+            .find(|candidate| candidate.can_retry(&self.replicas))?;
+        self.revisions.push(Arc::clone(failed_revision));
         Some(Arc::clone(next))
     }
 

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use arc_swap::{ArcSwap, Guard};
 use tokio::sync::Semaphore;
 
-use crate::mirror::COPIES_MAX;
 use crate::replica::ReplicaState;
 use crate::route::{RouteRevision, to_ms};
 use crate::slots::ReplicaSlots;
@@ -16,9 +15,11 @@ use crate::slots::ReplicaSlots;
 /// unbounded.
 pub const LATENCY_BUCKETS_MS: [u64; 13] =
     [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000];
+/// Maximum number of mirrored requests in progress for one revision.
+const MIRRORED_MAX: usize = 128;
 /// How long a revision on trial may be stalled before it is reported as not ready.
 const STALL_GRACE: Duration = Duration::from_secs(10);
-pub(crate) const STALLED: &str =
+pub(crate) const STALLED_DETAIL: &str =
     "all replicas are at `max-concurrency` and complete no request; check the server's log";
 
 #[derive(Debug)]
@@ -28,7 +29,7 @@ pub(crate) struct Revision {
     /// No other lock is taken while this one is held.
     slots: Mutex<ReplicaSlots>,
     /// Limits the mirrored requests in progress.
-    pub(crate) copies: Arc<Semaphore>,
+    pub(crate) mirror_permits: Arc<Semaphore>,
     pub(crate) counters: RevisionCounters,
     status: Mutex<RevisionReadiness>,
 }
@@ -41,8 +42,10 @@ pub(crate) struct RevisionCounters {
 }
 
 impl RevisionCounters {
-    pub(crate) fn count_latency(&self, took: Duration) {
-        let bucket = LATENCY_BUCKETS_MS.iter().position(|&end| took <= Duration::from_millis(end));
+    pub(crate) fn count_latency(&self, latency: Duration) {
+        let bucket = LATENCY_BUCKETS_MS
+            .iter()
+            .position(|&upper_bound| latency <= Duration::from_millis(upper_bound));
         self.latency[bucket.unwrap_or(LATENCY_BUCKETS_MS.len())].fetch_add(1, Ordering::Relaxed);
     }
 
@@ -54,7 +57,7 @@ impl RevisionCounters {
 #[derive(Debug, Default)]
 pub(crate) struct RevisionReadiness {
     /// All replicas have been ready at the same time at least once, or the route says so.
-    pub(crate) once_ready: bool,
+    pub(crate) has_been_ready: bool,
     pub(crate) failed: bool,
     pub(crate) detail: String,
     /// Since when the revision has had replicas without being ready. The readiness timeout counts
@@ -70,7 +73,7 @@ impl Revision {
             number: spec.number,
             spec: ArcSwap::from_pointee(spec.clone()),
             slots: Mutex::new(ReplicaSlots::new(Instant::now())),
-            copies: Arc::new(Semaphore::new(COPIES_MAX)),
+            mirror_permits: Arc::new(Semaphore::new(MIRRORED_MAX)),
             counters: RevisionCounters::default(),
             status: Mutex::default(),
         }
@@ -84,7 +87,7 @@ impl Revision {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the revision as the latest route that had it described it.
+    /// Returns the revision's settings from the latest route that contained it.
     pub(crate) fn spec(&self) -> Guard<Arc<RouteRevision>> {
         self.spec.load()
     }
@@ -93,36 +96,40 @@ impl Revision {
     pub(crate) fn update(
         &self,
         spec: Option<&RouteRevision>,
-        drain: Duration,
+        drain_timeout: Duration,
     ) -> Vec<Arc<ReplicaState>> {
         if let Some(spec) = spec.filter(|spec| **spec != **self.spec()) {
             self.spec.store(Arc::new(spec.clone()));
         }
-        self.slots().update(spec, drain)
+        self.slots().update(spec, drain_timeout)
     }
 
     /// Returns the readiness timeout, if there is one.
-    pub(crate) fn ready_within(&self) -> Option<Duration> {
-        Some(Duration::from_millis(self.spec().ready.within_ms)).filter(|within| !within.is_zero())
+    pub(crate) fn readiness_timeout(&self) -> Option<Duration> {
+        Some(Duration::from_millis(self.spec().ready.within_ms))
+            .filter(|timeout| !timeout.is_zero())
     }
 
     /// Updates the readiness state after a change of the replicas.
     pub(crate) fn refresh(&self, now: Instant) {
         let spec = self.spec();
-        let (ready, all) = (self.ready_replicas() as usize, spec.replicas.len());
+        let ready = self.ready_replicas() as usize;
+        let total = spec.replicas.len();
+
         let mut status = self.status();
-        status.once_ready |= spec.started;
-        if all == 0 && self.holds_requests() {
+        status.has_been_ready |= spec.started;
+        if total == 0 && self.queues_while_starting() {
             (status.failed, status.detail) = (false, "scaled to zero".into());
-        } else if all == 0 {
+        } else if total == 0 {
             status.detail = "no replica is scheduled yet".into();
-        } else if ready == all {
-            status.once_ready = true;
+        } else if ready == total {
+            status.has_been_ready = true;
             if !status.failed {
                 status.detail.clear();
             }
         }
-        if all == 0 || status.once_ready && ready > 0 {
+
+        if total == 0 || status.has_been_ready && ready > 0 {
             status.unready_since = None;
         } else if status.unready_since.is_none() {
             status.unready_since = Some(now);
@@ -132,40 +139,43 @@ impl Revision {
     /// Marks the revision as failed if its readiness timeout has expired. Returns whether it newly
     /// failed.
     pub(crate) fn fail_if_readiness_timed_out(&self, now: Instant) -> bool {
-        let Some(within) = self.ready_within() else { return false };
+        let Some(timeout) = self.readiness_timeout() else { return false };
         let mut status = self.status();
-        if status.failed || status.unready_since.is_none_or(|since| now - since < within) {
+        if status.failed || status.unready_since.is_none_or(|since| now - since < timeout) {
             return false;
         }
+
         status.failed = true;
         let detail = if status.detail.is_empty() { "no response yet" } else { &status.detail };
-        status.detail = format!("not ready within {}: {detail}", to_ms(within));
+        status.detail = format!("not ready within {}: {detail}", to_ms(timeout));
         true
     }
 
     /// Returns whether the revision is on trial, turns requests away and completes none. The stable
     /// revision takes those requests, so no error would stop the rollout.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
-        let grace = self.ready_within().map_or(STALL_GRACE, |within| within.min(STALL_GRACE));
+        let grace =
+            self.readiness_timeout().map_or(STALL_GRACE, |timeout| timeout.min(STALL_GRACE));
         self.spec().on_trial && self.slots().stalled_for(now) >= grace
     }
 
     /// Marks the revision as failed if it has been stalled for its readiness timeout. Returns
     /// whether it newly failed.
     pub(crate) fn fail_if_stalled(&self, now: Instant) -> bool {
-        let Some(within) = self.ready_within() else { return false };
+        let Some(timeout) = self.readiness_timeout() else { return false };
         let mut status = self.status();
-        if status.failed || !self.spec().on_trial || self.slots().stalled_for(now) < within {
+        if status.failed || !self.spec().on_trial || self.slots().stalled_for(now) < timeout {
             return false;
         }
+
         status.failed = true;
-        status.detail = format!("stalled for {}: {STALLED}", to_ms(within));
+        status.detail = format!("stalled for {}: {STALLED_DETAIL}", to_ms(timeout));
         true
     }
 
     /// Returns whether the revision is past its start and has a ready replica.
     pub(crate) fn is_ready(&self) -> bool {
-        self.status().once_ready && self.ready_replicas() > 0
+        self.status().has_been_ready && self.ready_replicas() > 0
     }
 
     pub(crate) fn ready_replicas(&self) -> u32 {
@@ -174,24 +184,26 @@ impl Revision {
 
     /// Returns whether the revision has been ready, which lets it take requests as a last resort.
     pub(crate) fn was_ready(&self) -> bool {
-        self.status().once_ready && self.slots().replicas().iter().any(|one| one.was_ready())
+        self.status().has_been_ready
+            && self.slots().replicas().iter().any(|replica| replica.was_ready())
     }
 
     /// Returns whether requests wait for this revision while it has no ready replica.
-    pub(crate) fn holds_requests(&self) -> bool {
+    pub(crate) fn queues_while_starting(&self) -> bool {
         let spec = self.spec();
         spec.autoscaled && spec.started
     }
 
     /// Returns whether the revision keeps its share of the traffic: it is ready, or it is scaled to
     /// zero or starting from there. A revision whose replicas have crashed loses its share.
-    pub(crate) fn takes_requests(&self) -> bool {
-        self.is_ready() || self.holds_requests() && !self.spec().on_trial && !self.was_ready()
+    pub(crate) fn keeps_traffic_share(&self) -> bool {
+        self.is_ready()
+            || self.queues_while_starting() && !self.spec().on_trial && !self.was_ready()
     }
 
     /// Returns whether the revision can take a request that has failed on the replicas in `tried`.
     pub(crate) fn can_retry(&self, tried: &[Arc<ReplicaState>]) -> bool {
-        self.holds_requests() && self.ready_replicas() == 0
+        self.queues_while_starting() && self.ready_replicas() == 0
             || self.slots().replicas().iter().any(|replica| replica.is_untried(tried))
     }
 }

@@ -1,13 +1,13 @@
 //! Automatic rollback: feeds finished requests to the watch and acts when a test crosses its
 //! threshold.
 
-use crate::deployment::{Deployment, affected};
+use crate::deployment::{Deployment, affected_requests};
 use crate::latch::RollbackLatch;
-use crate::watch::{Ending, Observation};
+use crate::watch::{Observation, RequestEnding};
 
 impl Deployment {
     /// Records the end of a request, which may cause a rollback. The state must not be locked.
-    pub(crate) fn observe(&self, observation: Observation, ending: Ending) {
+    pub(crate) fn observe(&self, observation: Observation, ending: RequestEnding) {
         for number in self.watch.finish(observation, ending) {
             self.roll_back_or_alarm(number);
         }
@@ -17,22 +17,26 @@ impl Deployment {
     /// If there is no revision to roll back to, raises its alarm instead.
     pub(crate) fn roll_back_or_alarm(&self, number: u32) {
         let mut state = self.lock();
-        let to = state.serving();
-        let is_out_of_service = number < to || number > to && !state.is_open(number);
+        let fallback = state.serving();
+        let is_out_of_service =
+            number < fallback || number > fallback && !state.is_after_rollbacks(number);
         if is_out_of_service {
             return;
         }
-        let target = state.revisions.get(&to).filter(|entry| to != number && !entry.leaving);
+
+        let target =
+            state.revisions.get(&fallback).filter(|entry| fallback != number && !entry.is_draining);
         if !target.is_some_and(|entry| entry.revision.was_ready()) {
             if let Some(reason) = self.watch.raise_alarm(number) {
                 tracing::warn!(
                     deployment = %self.name, revision = number, reason,
                     "watch threshold exceeded, but there is no revision to roll back to"
                 );
-                self.changed();
+                self.notify_changed();
             }
             return;
         }
+
         let (Some(entry), Some(reason)) =
             (state.revisions.get(&number), self.watch.crossing(number))
         else {
@@ -42,17 +46,18 @@ impl Deployment {
             project: self.project.clone(),
             deployment: self.name.clone(),
             revision: number,
-            to,
+            fallback,
             reason,
-            affected: affected(&entry.revision),
+            affected: affected_requests(&entry.revision),
         };
         tracing::warn!(
-            deployment = %self.name, revision = number, to, reason = latch.reason,
+            deployment = %self.name, revision = number, to = fallback, reason = latch.reason,
             affected = latch.affected, "rolled back"
         );
+
         state.latch = Some(latch.clone());
         // Shift the traffic first, then persist. The rollback is reported only after both.
-        self.rearrange(&mut state);
+        self.publish_split(&mut state);
         self.shared.latches.set(latch);
     }
 }

@@ -145,7 +145,7 @@ pub struct RevisionReport {
     /// Requests in flight or waiting: the mean of about the last second, rounded up, and at least
     /// those that wait now.
     pub concurrency: u32,
-    /// Requests and mirrored copies for which the revision had no room. They are not errors.
+    /// Requests and mirrored copies for which the revision had no capacity. They are not errors.
     pub rejected: u64,
     /// Why a test crossed its threshold when there was no revision to roll back to.
     pub alarm: String,

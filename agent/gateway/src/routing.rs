@@ -34,9 +34,9 @@ impl RoutingTable {
     pub(crate) fn add(&mut self, route: &Route, deployment: &Arc<Deployment>) {
         self.by_name.entry(route.deployment.clone()).or_default().push(Arc::clone(deployment));
         for host in &route.hosts {
-            let listed = self.by_host.entry(host_name(host)).or_default();
-            listed.push(Arc::clone(deployment));
-            listed.dedup_by(|one, other| Arc::ptr_eq(one, other));
+            let on_host = self.by_host.entry(host_name(host)).or_default();
+            on_host.push(Arc::clone(deployment));
+            on_host.dedup_by(|a, b| Arc::ptr_eq(a, b));
         }
         if route.revisions.iter().any(|revision| revision.grpc) {
             self.grpc.push(Arc::clone(deployment));
@@ -48,44 +48,50 @@ impl RoutingTable {
     pub(crate) fn find(&self, request: &Parts, is_grpc: bool) -> Result<Destination, Refusal> {
         if !self.by_host.is_empty()
             && let Some(host) = headers::text(&request.headers, header::HOST)
-            && let Some(found) = self.by_host.get(&host_name(host))
+            && let Some(candidates) = self.by_host.get(&host_name(host))
         {
-            return in_project(found, host, project_header(request)).map(Destination::Root);
+            return select_by_project(candidates, host, project_header(request))
+                .map(Destination::Root);
         }
+
         if let Some(name) = request.headers.get(headers::DEPLOYMENT) {
             let name = String::from_utf8_lossy(name.as_bytes());
-            return self.named(&name, request).map(Destination::Root);
+            return self.find_by_name(&name, request).map(Destination::Root);
         }
+
         // A stock gRPC client sends `/Service/Method`, and cannot add a prefix.
         if is_grpc && request.uri.path().matches('/').count() == 2 {
-            return self.only_grpc(request).map(Destination::Root);
+            return self.find_sole_grpc(request).map(Destination::Root);
         }
+
         let (name, _) = split_path(&request.uri);
-        match self.named(name, request) {
+        match self.find_by_name(name, request) {
             Err(refusal) if !self.by_name.contains_key(split_name(name).0) => {
                 self.under_referring_page(request).map(Destination::Redirect).ok_or(refusal)
             }
-            found => found.map(Destination::Prefixed),
+            result => result.map(Destination::Prefixed),
         }
     }
 
-    fn named(&self, name: &str, request: &Parts) -> Result<Arc<Deployment>, Refusal> {
+    fn find_by_name(&self, name: &str, request: &Parts) -> Result<Arc<Deployment>, Refusal> {
         let (name, project) = split_name(name);
         let project = project.or_else(|| project_header(request));
         let error = match (self.by_name.get(name), name) {
-            (Some(found), _) => return in_project(found, name, project),
+            (Some(candidates), _) => return select_by_project(candidates, name, project),
             (None, "") => "the path must start with a deployment name: /DEPLOYMENT/...".to_owned(),
             (None, _) => format!("no deployment `{name}` is served here"),
         };
         Err(Refusal::new(StatusCode::NOT_FOUND, error))
     }
 
-    fn only_grpc(&self, request: &Parts) -> Result<Arc<Deployment>, Refusal> {
+    fn find_sole_grpc(&self, request: &Parts) -> Result<Arc<Deployment>, Refusal> {
         let project = project_header(request);
-        let mut found =
-            self.grpc.iter().filter(|one| project.is_none_or(|name| one.project.as_str() == name));
-        let error = match (found.next(), found.next()) {
-            (Some(one), None) => return Ok(Arc::clone(one)),
+        let mut candidates = self
+            .grpc
+            .iter()
+            .filter(|deployment| project.is_none_or(|name| deployment.project.as_str() == name));
+        let error = match (candidates.next(), candidates.next()) {
+            (Some(deployment), None) => return Ok(Arc::clone(deployment)),
             (None, _) => "no deployment with `protocol: grpc` is served here",
             (Some(_), Some(_)) => {
                 "several gRPC deployments are served here; select one with the metadata \
@@ -120,15 +126,16 @@ fn project_header(request: &Parts) -> Option<&str> {
 }
 
 /// Selects one of the deployments that answer to `name`.
-fn in_project(
-    found: &[Arc<Deployment>],
+fn select_by_project(
+    candidates: &[Arc<Deployment>],
     name: &str,
     project: Option<&str>,
 ) -> Result<Arc<Deployment>, Refusal> {
-    match (found, project) {
-        ([one], None) => Ok(Arc::clone(one)),
-        (several, None) => {
-            let projects: Vec<&str> = several.iter().map(|one| one.project.as_str()).collect();
+    match (candidates, project) {
+        ([deployment], None) => Ok(Arc::clone(deployment)),
+        (candidates, None) => {
+            let projects: Vec<&str> =
+                candidates.iter().map(|deployment| deployment.project.as_str()).collect();
             let error = format!(
                 "several projects have a deployment `{name}`; select one with the header \
                  x-runyard-project: {}",
@@ -136,13 +143,15 @@ fn in_project(
             );
             Err(Refusal::new(StatusCode::MULTIPLE_CHOICES, error))
         }
-        (several, Some(project)) => {
-            several.iter().find(|one| one.project.as_str() == project).cloned().ok_or_else(|| {
+        (candidates, Some(project)) => candidates
+            .iter()
+            .find(|deployment| deployment.project.as_str() == project)
+            .cloned()
+            .ok_or_else(|| {
                 let error =
                     format!("project `{project}` has no deployment `{name}` on this gateway");
                 Refusal::new(StatusCode::NOT_FOUND, error)
-            })
-        }
+            }),
     }
 }
 

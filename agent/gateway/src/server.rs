@@ -44,7 +44,7 @@ pub(crate) struct GatewayServer {
     pub(crate) connections_max: usize,
     /// Timeout for the TLS handshake and for receiving request headers, including those of the
     /// first request. Also the idle timeout of HTTP/1.1 connections.
-    pub(crate) head_within: Duration,
+    pub(crate) header_timeout: Duration,
     pub(crate) stop: CancellationToken,
     pub(crate) connections: TaskTracker,
 }
@@ -53,7 +53,7 @@ pub(crate) struct GatewayServer {
 struct ClientConnection {
     proxy: Arc<Proxy>,
     origin: ClientOrigin,
-    has_asked: AtomicBool,
+    has_sent_request: AtomicBool,
 }
 
 impl GatewayServer {
@@ -63,17 +63,18 @@ impl GatewayServer {
     pub(crate) async fn accept(self: Arc<Self>, listener: TcpListener, threads: Vec<Handle>) {
         let slots = Arc::new(Semaphore::new(self.connections_max));
         for thread in threads.iter().cycle() {
-            let next = async {
+            let next_connection = async {
                 let slot = Arc::clone(&slots).acquire_owned().await;
                 let (stream, peer) = listener.accept().await?;
                 std::io::Result::Ok((slot, stream.into_std()?, peer))
             };
-            match self.stop.run_until_cancelled(next).await {
+
+            match self.stop.run_until_cancelled(next_connection).await {
                 None => return,
                 Some(Ok((slot, stream, peer))) => {
                     let server = Arc::clone(&self);
                     let serve = async move {
-                        if let Err(error) = server.open(stream, peer).await {
+                        if let Err(error) = server.handle_connection(stream, peer).await {
                             tracing::debug!(error, %peer, "connection closed with an error");
                         }
                         drop(slot);
@@ -90,14 +91,19 @@ impl GatewayServer {
         }
     }
 
-    async fn open(&self, stream: std::net::TcpStream, peer: SocketAddr) -> Result<(), BoxError> {
+    async fn handle_connection(
+        &self,
+        stream: std::net::TcpStream,
+        peer: SocketAddr,
+    ) -> Result<(), BoxError> {
         let stream = TcpStream::from_std(stream)?;
         if let Err(error) = configure(&stream) {
             tracing::debug!(%error, "failed to set TCP options");
         }
+
         let Some(tls) = &self.tls else { return self.serve(stream, peer).await };
         // Boxed, so that plain connections do not pay for the size of a TLS session.
-        let handshake = Box::pin(tokio::time::timeout(self.head_within, tls.accept(stream)));
+        let handshake = Box::pin(tokio::time::timeout(self.header_timeout, tls.accept(stream)));
         let Some(stream) = self.stop.run_until_cancelled(handshake).await else { return Ok(()) };
         self.serve(Box::new(stream??), peer).await
     }
@@ -109,21 +115,23 @@ impl GatewayServer {
         let client = Arc::new(ClientConnection {
             proxy: Arc::clone(&self.proxy),
             origin: ClientOrigin::new(peer, self.tls.is_some()),
-            has_asked: AtomicBool::new(false),
+            has_sent_request: AtomicBool::new(false),
         });
         let service = service_fn(|request: Request<Incoming>| {
-            client.has_asked.store(true, Ordering::Relaxed);
+            client.has_sent_request.store(true, Ordering::Relaxed);
             let client = Arc::clone(&client);
             async move { Ok::<_, Infallible>(client.proxy.handle(&client.origin, request).await) }
         });
+
         let builder = self.builder();
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
+
         // Protocol detection has no timeout of its own, so this disconnects clients that send
         // nothing.
-        let silence = async {
-            tokio::time::sleep(self.head_within).await;
-            if client.has_asked.load(Ordering::Relaxed) {
+        let first_request_timeout = async {
+            tokio::time::sleep(self.header_timeout).await;
+            if client.has_sent_request.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;
             }
         };
@@ -132,9 +140,10 @@ impl GatewayServer {
         // Cancel-safe: the connection is polled again below, and the other branches hold no data.
         tokio::select! {
             result = connection.as_mut() => return result,
-            () = silence => return Ok(()),
+            () = first_request_timeout => return Ok(()),
             () = stop.cancelled() => {}
         }
+
         connection.as_mut().graceful_shutdown();
         connection.await
     }
@@ -145,7 +154,7 @@ impl GatewayServer {
         builder
             .http1()
             .timer(TokioTimer::new())
-            .header_read_timeout(self.head_within)
+            .header_read_timeout(self.header_timeout)
             .writev(false);
         builder
             .http2()

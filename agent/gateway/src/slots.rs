@@ -17,7 +17,7 @@ const MAX_QUEUE_DEFAULT: u32 = 1_024;
 
 /// Why a request gets no slot now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shortage {
+pub(crate) enum SlotShortage {
     /// All replicas are at their limit, or earlier requests are waiting.
     Busy,
     /// No replica is ready, but the revision is autoscaled, so one will start.
@@ -71,20 +71,22 @@ impl ReplicaSlots {
     pub(crate) fn update(
         &mut self,
         spec: Option<&RouteRevision>,
-        drain: Duration,
+        drain_timeout: Duration,
     ) -> Vec<Arc<ReplicaState>> {
-        let wanted = spec.map_or(&[][..], |spec| &spec.replicas);
-        for removed in self.replicas.extract_if(.., |state| !wanted.contains(&state.replica)) {
-            removed.leave(drain);
+        let routed = spec.map_or(&[][..], |spec| &spec.replicas);
+        for removed in self.replicas.extract_if(.., |state| !routed.contains(&state.spec)) {
+            removed.start_draining(drain_timeout);
         }
+
         self.is_autoscaled = spec.is_some_and(|spec| spec.autoscaled);
         if let Some(RouteRevision { traffic, .. }) = spec {
             self.max_concurrency = traffic.max_concurrency.unwrap_or(MAX_CONCURRENCY_DEFAULT);
             self.max_queue = traffic.max_queue.unwrap_or(MAX_QUEUE_DEFAULT);
         }
-        let added: Vec<_> = wanted
+
+        let added: Vec<_> = routed
             .iter()
-            .filter(|replica| !self.replicas.iter().any(|state| state.replica == **replica))
+            .filter(|replica| !self.replicas.iter().any(|state| state.spec == **replica))
             .map(|replica| Arc::new(ReplicaState::new(replica.clone())))
             .collect();
         self.replicas.extend_from_slice(&added);
@@ -98,15 +100,16 @@ impl ReplicaSlots {
         tried: &[Arc<ReplicaState>],
         ticket: Option<QueueTicket>,
         now: Instant,
-    ) -> Result<Arc<ReplicaState>, Shortage> {
+    ) -> Result<Arc<ReplicaState>, SlotShortage> {
         let replica = match self.pick(tried) {
             // A retry that waits for another replica would block the queue behind it.
-            Err(Shortage::Busy) if !tried.is_empty() => self.pick(&[]),
+            Err(SlotShortage::Busy) if !tried.is_empty() => self.pick(&[]),
             picked => picked,
         }?;
         if self.queue.keys().next().copied() != ticket {
-            return Err(Shortage::Busy);
+            return Err(SlotShortage::Busy);
         }
+
         let replica = Arc::clone(replica);
         replica.in_flight.fetch_add(1, Ordering::Relaxed);
         self.in_flight += 1;
@@ -114,30 +117,32 @@ impl ReplicaSlots {
         if let Some(ticket) = ticket {
             self.queue.remove(&ticket);
         }
-        self.changed(now);
+        self.on_load_changed(now);
         Ok(replica)
     }
 
-    /// Picks the less loaded of the next two replicas with room. Always picking the least loaded
-    /// would send nearly everything to a replica that fails quickly. Replicas whose last connection
-    /// failed are a last resort.
-    fn pick(&self, tried: &[Arc<ReplicaState>]) -> Result<&Arc<ReplicaState>, Shortage> {
+    /// Picks the less loaded of the next two replicas with a free slot. Always picking the least
+    /// loaded would send nearly everything to a replica that fails quickly. Replicas whose last
+    /// connection failed are a last resort.
+    fn pick(&self, tried: &[Arc<ReplicaState>]) -> Result<&Arc<ReplicaState>, SlotShortage> {
         if self.is_autoscaled && !self.replicas.iter().any(|replica| replica.is_ready()) {
-            return Err(Shortage::Starting);
+            return Err(SlotShortage::Starting);
         }
-        let turn = self.requests as usize % self.replicas.len().max(1);
-        let (before, after) = self.replicas.split_at(turn);
+
+        let start = self.requests as usize % self.replicas.len().max(1);
+        let (before, after) = self.replicas.split_at(start);
         let untried = after.iter().chain(before).filter(|replica| replica.is_untried(tried));
         if untried.clone().next().is_none() {
-            return Err(Shortage::Unavailable);
+            return Err(SlotShortage::Unavailable);
         }
+
         let is_any_ready = untried.clone().any(|replica| replica.is_ready());
         untried
             .filter(|replica| replica.is_ready() || !is_any_ready)
             .filter(|replica| replica.load() < self.max_concurrency)
             .take(2)
             .min_by_key(|replica| replica.load())
-            .ok_or(Shortage::Busy)
+            .ok_or(SlotShortage::Busy)
     }
 
     /// Frees a slot. Returns whether it was the last one of a replica that has left the route.
@@ -152,30 +157,31 @@ impl ReplicaSlots {
         if is_complete {
             self.stalled_since = None;
         }
-        self.changed(now);
-        was_last && replica.has_left()
+        self.on_load_changed(now);
+        was_last && replica.is_draining()
     }
 
     /// Joins the queue, unless it is full.
-    pub(crate) fn enqueue(&mut self, shortage: Shortage, now: Instant) -> Option<QueueTicket> {
+    pub(crate) fn enqueue(&mut self, shortage: SlotShortage, now: Instant) -> Option<QueueTicket> {
         // Without a waiting request, a revision would never leave zero replicas.
-        let limit = self.max_queue.max(u32::from(shortage == Shortage::Starting));
+        let limit = self.max_queue.max(u32::from(shortage == SlotShortage::Starting));
         if self.waiting() >= limit {
             return None;
         }
+
         self.last_ticket.0 += 1;
         self.queue.insert(self.last_ticket, Waker::noop().clone());
-        self.changed(now);
+        self.on_load_changed(now);
         Some(self.last_ticket)
     }
 
     pub(crate) fn set_waker(&mut self, ticket: QueueTicket, waker: &Waker) {
-        self.queue.entry(ticket).and_modify(|known| known.clone_from(waker));
+        self.queue.entry(ticket).and_modify(|stored| stored.clone_from(waker));
     }
 
     pub(crate) fn dequeue(&mut self, ticket: QueueTicket, now: Instant) {
         if self.queue.remove(&ticket).is_some() {
-            self.changed(now);
+            self.on_load_changed(now);
         }
     }
 
@@ -188,7 +194,7 @@ impl ReplicaSlots {
         self.queue.len() as u32
     }
 
-    /// Counts a request for which the revision had no room.
+    /// Counts a request for which the revision had no capacity.
     pub(crate) fn reject(&mut self, now: Instant) {
         self.rejected += 1;
         if self.in_flight > 0 {
@@ -201,10 +207,10 @@ impl ReplicaSlots {
         self.stalled_since.map_or(Duration::ZERO, |since| now - since)
     }
 
-    fn changed(&mut self, now: Instant) {
-        let level = self.in_flight + u64::from(self.waiting());
-        self.meter.set(level, now);
-        if level == 0 {
+    fn on_load_changed(&mut self, now: Instant) {
+        let concurrency = self.in_flight + u64::from(self.waiting());
+        self.meter.set(concurrency, now);
+        if concurrency == 0 {
             self.stalled_since = None;
         }
         if let Some(first) = self.queue.values().next() {

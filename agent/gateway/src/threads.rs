@@ -28,22 +28,22 @@ pub(crate) fn current_index() -> usize {
 /// Starts one thread per core and returns their runtimes. Cancelling `exit` aborts their tasks.
 pub(crate) fn start(exit: &CancellationToken) -> io::Result<Vec<Handle>> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    (0..cores.min(THREADS_MAX)).map(|index| start_one(index, exit.clone())).collect()
+    (0..cores.min(THREADS_MAX)).map(|index| start_thread(index, exit.clone())).collect()
 }
 
-fn start_one(index: usize, exit: CancellationToken) -> io::Result<Handle> {
-    let (send, started) = std::sync::mpsc::sync_channel(1);
+fn start_thread(index: usize, exit: CancellationToken) -> io::Result<Handle> {
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     // The thread builds its runtime, because async code must not drop one if the spawn fails.
     std::thread::Builder::new().name(format!("gateway-{index}")).spawn(move || {
         INDEX.set(index);
         let runtime = match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
-            Err(error) => return drop(send.send(Err(error))),
+            Err(error) => return drop(sender.send(Err(error))),
         };
-        let _ = send.send(Ok(runtime.handle().clone()));
+        let _ = sender.send(Ok(runtime.handle().clone()));
         runtime.block_on(async {
             while tokio::time::timeout(EARLIEST_TIMER, exit.cancelled()).await.is_err() {}
         });
     })?;
-    started.recv().map_err(io::Error::other)?
+    receiver.recv().map_err(io::Error::other)?
 }

@@ -11,7 +11,7 @@ use crate::revision::Revision;
 use crate::route::RouteRevision;
 
 /// The weight of a revision that gets every request.
-pub(crate) const ALL: u32 = 1_000;
+pub(crate) const FULL_WEIGHT: u32 = 1_000;
 
 /// A lock-free random number generator: an atomic counter hashed with SplitMix64.
 #[derive(Debug)]
@@ -22,11 +22,11 @@ impl AtomicRng {
         Self(AtomicU64::new(seed))
     }
 
-    /// Returns a uniform random number in `0..below`. The bias from the multiplication is less than
-    /// 2⁻³² × `below`.
-    pub(crate) fn below(&self, below: u32) -> u32 {
+    /// Returns a uniform random number in `0..bound`. The bias from the multiplication is less than
+    /// 2⁻³² × `bound`.
+    pub(crate) fn below(&self, bound: u32) -> u32 {
         let upper = self.next() >> 32;
-        ((upper * u64::from(below)) >> 32) as u32
+        ((upper * u64::from(bound)) >> 32) as u32
     }
 
     pub(crate) fn next(&self) -> u64 {
@@ -43,7 +43,7 @@ impl AtomicRng {
 pub(crate) struct TrafficShares(BTreeMap<u32, f64>);
 
 impl TrafficShares {
-    pub(crate) fn of(&self, revision: u32) -> f64 {
+    pub(crate) fn share_of(&self, revision: u32) -> f64 {
         self.0.get(&revision).copied().unwrap_or(0.0)
     }
 }
@@ -74,7 +74,7 @@ pub(crate) struct StickyHeader {
 }
 
 impl StickyHeader {
-    pub(crate) fn of(newest: &RouteRevision) -> Option<Self> {
+    pub(crate) fn for_revision(newest: &RouteRevision) -> Option<Self> {
         let name = newest.traffic.sticky_header.as_ref()?.parse().ok()?;
         Some(Self { name, salt: newest.number.into() })
     }
@@ -82,34 +82,36 @@ impl StickyHeader {
 
 impl TrafficSplit {
     /// Builds a split from `weighted`, the ready revisions other than `serving` with their weights.
-    /// `serving` gets the remainder of `whole`. Without a serving revision, the others share all
-    /// traffic.
+    /// `serving` gets the remainder of `total_weight`. Without a serving revision, the others share
+    /// all traffic.
     pub(crate) fn new(
         weighted: Vec<(u32, Arc<Revision>)>,
         serving: Option<Arc<Revision>>,
-        whole: u32,
+        total_weight: u32,
     ) -> Self {
         let used: u32 = weighted.iter().map(|(weight, _)| weight).sum();
-        let mut all = weighted;
+        let mut parts = weighted;
         if let Some(serving) = &serving {
-            all.push((whole.saturating_sub(used), Arc::clone(serving)));
+            parts.push((total_weight.saturating_sub(used), Arc::clone(serving)));
         }
-        all.retain(|(weight, _)| *weight > 0);
-        let total: u32 = all.iter().map(|(weight, _)| weight).sum();
-        let shares = all
+        parts.retain(|(weight, _)| *weight > 0);
+
+        let total: u32 = parts.iter().map(|(weight, _)| weight).sum();
+        let shares = parts
             .iter()
             .map(|(weight, revision)| (revision.number, f64::from(*weight) / f64::from(total)));
         let shares = Arc::new(TrafficShares(shares.collect()));
+
         let mut end = 0;
-        for (weight, _) in &mut all {
+        for (weight, _) in &mut parts {
             end += *weight;
             *weight = end;
         }
-        Self { parts: all, total, serving, shares, ..Self::default() }
+        Self { parts, total, serving, shares, ..Self::default() }
     }
 
     /// Returns the hash of a request's sticky header, which is the same on every gateway.
-    pub(crate) fn user(&self, request: &HeaderMap) -> Option<u64> {
+    pub(crate) fn user_hash(&self, request: &HeaderMap) -> Option<u64> {
         let value = request.get(&self.sticky.as_ref()?.name).filter(|value| !value.is_empty())?;
         Digest::of(value.as_bytes()).as_bytes().first_chunk().copied().map(u64::from_le_bytes)
     }
@@ -118,18 +120,18 @@ impl TrafficSplit {
     ///
     /// A user has a fixed position, and the canary's subrange starts at zero. The canary therefore
     /// keeps its users as its weight grows.
-    pub(crate) fn draw(&self, draws: &AtomicRng, user: Option<u64>) -> Option<&Arc<Revision>> {
-        let at = match (self.parts.len(), user.zip(self.sticky.as_ref())) {
+    pub(crate) fn draw(&self, rng: &AtomicRng, user: Option<u64>) -> Option<&Arc<Revision>> {
+        let position = match (self.parts.len(), user.zip(self.sticky.as_ref())) {
             (0 | 1, _) => 0,
             (_, Some((user, sticky))) => AtomicRng::new(user ^ sticky.salt).below(self.total),
-            (_, None) => draws.below(self.total),
+            (_, None) => rng.below(self.total),
         };
-        self.parts.iter().find(|(end, _)| at < *end).map(|(_, revision)| revision)
+        self.parts.iter().find(|(end, _)| position < *end).map(|(_, revision)| revision)
     }
 
     /// Decides whether to mirror a request, and returns the revision that gets the copy.
-    pub(crate) fn draw_shadow(&self, draws: &AtomicRng) -> Option<&Arc<Revision>> {
-        self.shadow.as_ref().filter(|shadow| draws.below(ALL) < shadow.spec().mirror_permille)
+    pub(crate) fn draw_shadow(&self, rng: &AtomicRng) -> Option<&Arc<Revision>> {
+        self.shadow.as_ref().filter(|shadow| rng.below(FULL_WEIGHT) < shadow.spec().mirror_permille)
     }
 
     /// Returns a revision that a request may select: it is on trial, or has traffic anyway.
@@ -143,7 +145,7 @@ impl TrafficSplit {
         self.parts.len() > 1 || self.shadow.is_some()
     }
 
-    pub(crate) fn has(&self, number: u32) -> bool {
+    pub(crate) fn has_traffic(&self, number: u32) -> bool {
         self.parts.iter().any(|(_, revision)| revision.number == number)
     }
 }
@@ -160,11 +162,11 @@ mod tests {
     fn traffic_shares_are_within_binomial_bounds() {
         // 99.9% of binomial samples lie within 3.29 standard deviations.
         for (seed, weight) in [(1, 1), (2, 50), (3, 200), (4, 333), (5, 999)] {
-            let choice = TrafficSplit::new(vec![(weight, revision(2))], Some(revision(1)), 1_000);
-            let draws = AtomicRng::new(seed);
+            let split = TrafficSplit::new(vec![(weight, revision(2))], Some(revision(1)), 1_000);
+            let rng = AtomicRng::new(seed);
             let n = 100_000;
             let hits =
-                (0..n).filter(|_| choice.draw(&draws, None).is_some_and(|r| r.number == 2)).count();
+                (0..n).filter(|_| split.draw(&rng, None).is_some_and(|r| r.number == 2)).count();
             let p = f64::from(weight) / 1_000.0;
             let band = 3.29 * (f64::from(n) * p * (1.0 - p)).sqrt();
             let off = (hits as f64 - f64::from(n) * p).abs();
@@ -175,11 +177,11 @@ mod tests {
     #[test]
     fn serving_revision_gets_only_the_remaining_traffic_share() {
         let all = TrafficSplit::new(vec![(1_000, revision(2))], Some(revision(1)), 1_000);
-        assert!(!all.has(1) && all.shares.of(2) == 1.0);
+        assert!(!all.has_traffic(1) && all.shares.share_of(2) == 1.0);
         let none = TrafficSplit::new(Vec::new(), Some(revision(1)), 1_000);
-        assert!(none.shares.of(1) == 1.0);
+        assert!(none.shares.share_of(1) == 1.0);
         let alone = TrafficSplit::new(vec![(100, revision(2)), (300, revision(3))], None, 1_000);
-        assert!(alone.shares.of(3) == 0.75 && alone.draw(&AtomicRng::new(0), None).is_some());
+        assert!(alone.shares.share_of(3) == 0.75 && alone.draw(&AtomicRng::new(0), None).is_some());
         assert!(TrafficSplit::default().draw(&AtomicRng::new(0), None).is_none());
     }
 }

@@ -11,27 +11,27 @@ use crate::upstream::Http1Exchange;
 
 /// Spawns a task that waits for the client to upgrade, and then copies bytes until the connection
 /// ends.
-pub(crate) fn join(
+pub(crate) fn spawn_tunnel(
     tasks: &TaskTracker,
-    user: OnUpgrade,
+    client: OnUpgrade,
     replica: Http1Exchange,
     attempt: RequestAttempt,
 ) {
-    let both = async move {
-        if let Err(error) = tunnel(user, replica).await {
+    let tunnelling = async move {
+        if let Err(error) = tunnel(client, replica).await {
             // Usually one side disconnected abruptly. Which side is at fault cannot be determined.
             tracing::debug!(%error, "upgraded connection closed with an error");
         }
-        attempt.settle(false);
+        attempt.finish(false);
     };
-    runyard_transport::task::spawn("gateway upgrade", tasks.track_future(both));
+    runyard_transport::task::spawn("gateway upgrade", tasks.track_future(tunnelling));
 }
 
-async fn tunnel(user: OnUpgrade, replica: Http1Exchange) -> Result<(), BoxError> {
-    let mut user = TokioIo::new(user.await?);
+async fn tunnel(client: OnUpgrade, replica: Http1Exchange) -> Result<(), BoxError> {
+    let mut client = TokioIo::new(client.await?);
     let (mut replica, received) = replica.into_tunnel();
-    user.write_all(&received).await?;
-    user.flush().await?;
-    tokio::io::copy_bidirectional(&mut user, &mut replica).await?;
+    client.write_all(&received).await?;
+    client.flush().await?;
+    tokio::io::copy_bidirectional(&mut client, &mut replica).await?;
     Ok(())
 }

@@ -7,7 +7,6 @@ mod decode;
 mod encode;
 mod http1;
 mod http2;
-mod pool;
 
 use std::time::Duration;
 
@@ -19,7 +18,6 @@ use runyard_types::DurationMs;
 
 pub(crate) use self::http1::Http1Exchange;
 pub(crate) use self::http2::hyper_client;
-pub(crate) use self::pool::{ConnectionPool, connect};
 use crate::exchange::RequestAttempt;
 use crate::grpc::GrpcCall;
 use crate::headers;
@@ -50,7 +48,7 @@ impl UpstreamRequest {
     }
 
     /// Returns whether the head of `response` shows an error of the revision.
-    pub(crate) fn is_failed_by(&self, response: &Response<UpstreamBody>) -> bool {
+    pub(crate) fn is_error_response(&self, response: &Response<UpstreamBody>) -> bool {
         response.status().is_server_error()
             || response.headers().get(headers::ERROR).is_some_and(|value| value == "1")
             || self.grpc.is_some_and(|call| call.is_server_fault(response.headers()))
@@ -108,19 +106,20 @@ impl Upstream {
         request: &UpstreamRequest,
         attempt: &mut RequestAttempt,
     ) -> Result<Response<UpstreamBody>, SendError> {
-        let within = self.timeout(&attempt.revision);
+        let timeout = self.timeout(&attempt.revision);
         // Cancel-safe: dropping the request closes its connection or stream, and the other branch
         // holds no state. Biased, so that a response that has arrived wins.
-        let sent = tokio::select! {
+        let result = tokio::select! {
             biased;
-            sent = self.exchange(request, &attempt.replica) => sent,
-            awaited = request.body.overdue(within) => Err(match awaited {
-                AwaitedParty::User => SendError::ClientTimeout(to_ms(within)),
-                AwaitedParty::Replica => SendError::Timeout(to_ms(within)),
+            result = self.exchange(request, &attempt.replica) => result,
+            awaited = request.body.idle_timeout(timeout) => Err(match awaited {
+                AwaitedParty::Client => SendError::ClientTimeout(to_ms(timeout)),
+                AwaitedParty::Replica => SendError::Timeout(to_ms(timeout)),
             }),
         };
-        match &sent {
-            Ok(response) => attempt.answered(response.status(), response.headers()),
+
+        match &result {
+            Ok(response) => attempt.record_response_head(response.status(), response.headers()),
             Err(SendError::Unreachable(problem)) => attempt.mark_unreachable(problem),
             Err(SendError::Broken(problem)) if request.body.is_broken() => {
                 return Err(SendError::ClientBroken(problem.clone()));
@@ -131,7 +130,7 @@ impl Upstream {
             }
             Err(_) => {}
         }
-        sent
+        result
     }
 
     async fn exchange(
@@ -139,7 +138,7 @@ impl Upstream {
         request: &UpstreamRequest,
         replica: &ReplicaState,
     ) -> Result<Response<UpstreamBody>, SendError> {
-        let address = &replica.replica.address;
+        let address = &replica.spec.address;
         Ok(match request.grpc {
             Some(_) => Box::pin(self.http2.send(request, address)).await?.map(Either::Right),
             None => http1::send(request, address, &replica.pool).await?.map(Either::Left),

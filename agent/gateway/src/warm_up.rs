@@ -27,7 +27,7 @@ pub(crate) struct WarmUpRequest {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Line {
+struct WarmUpLine {
     method: Option<String>,
     path: String,
     #[serde(default)]
@@ -38,23 +38,27 @@ struct Line {
 
 /// Parses warm-up requests from JSON lines, skipping blank lines.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<WarmUpRequest>, WarmUpError> {
-    let lines = bytes.split(|&b| b == b'\n').enumerate();
+    let lines = bytes.split(|&byte| byte == b'\n').enumerate();
     let lines = lines.filter(|(_, line)| !line.trim_ascii().is_empty());
     lines
-        .map(|(at, line)| parse_line(line).map_err(|problem| WarmUpError { line: at + 1, problem }))
+        .map(|(index, line)| {
+            parse_line(line).map_err(|problem| WarmUpError { line: index + 1, problem })
+        })
         .collect()
 }
 
 fn parse_line(line: &[u8]) -> Result<WarmUpRequest, String> {
-    let line: Line = serde_json::from_slice(line).map_err(|error| error.to_string())?;
+    let line: WarmUpLine = serde_json::from_slice(line).map_err(|error| error.to_string())?;
     if !line.path.starts_with('/') {
         return Err(format!("`path` must begin with `/`, not `{}`", line.path));
     }
-    let default = if line.body.is_some() { Method::POST } else { Method::GET };
+
+    let default_method = if line.body.is_some() { Method::POST } else { Method::GET };
     let method = match line.method {
-        None => default,
+        None => default_method,
         Some(text) => text.parse().map_err(|_| format!("`{text}` is not an HTTP method"))?,
     };
+
     let mut headers = Vec::new();
     for (name, value) in line.headers {
         let parsed = (name.parse(), HeaderValue::from_str(&value));
@@ -63,6 +67,7 @@ fn parse_line(line: &[u8]) -> Result<WarmUpRequest, String> {
         };
         headers.push((name, value));
     }
+
     let body = match line.body {
         None => Bytes::new(),
         Some(serde_json::Value::String(text)) => text.into(),
@@ -74,6 +79,7 @@ fn parse_line(line: &[u8]) -> Result<WarmUpRequest, String> {
             json.to_string().into()
         }
     };
+
     Ok(WarmUpRequest { method, path: line.path, headers, body, expect_status: line.expect_status })
 }
 

@@ -9,4 +9,4 @@ mod watched_revision;
 
 pub(crate) use baseline_store::BaselineStore;
 pub(crate) use monitors::Watch;
-pub(crate) use observation::{Ending, Observation, Ticket};
+pub(crate) use observation::{Observation, RequestEnding, RoutingTicket};

@@ -1,15 +1,15 @@
 //! Tests traffic shares, error monitors and rollbacks without the network.
 
 use super::*;
-use crate::admission::{Selection, admit};
+use crate::admission::{RevisionSelection, admit};
 use crate::route::{Replica, RouteRevision};
 use futures::FutureExt as _;
 use runyard_types::TaskKey;
 
 fn deployment(seed: u64, folder: &std::path::Path) -> Arc<Deployment> {
     let latches = LatchStore::open(folder).expect("an empty folder");
-    let (draws, changes) = (AtomicRng::new(seed), watch::Sender::new(0));
-    let shared = Arc::new(GatewayContext { draws, latches, changes });
+    let (rng, changes) = (AtomicRng::new(seed), watch::Sender::new(0));
+    let shared = Arc::new(GatewayContext { rng, latches, changes });
     let project = ProjectName::default_project();
     let name = DeploymentName::new("digits").expect("a name");
     Arc::new(Deployment::new(project, name, shared))
@@ -46,12 +46,12 @@ fn route(canary: u32) -> Route {
 fn serve(deployment: &Arc<Deployment>, n: u64, fails: impl Fn(u32, u64) -> bool) -> Option<u64> {
     // Independent of the generator that picks revisions, and seeded differently for each
     // deployment.
-    let chance = AtomicRng::new(deployment.shared.draws.next());
+    let chance = AtomicRng::new(deployment.shared.rng.next());
     (0..n).find(|_| {
-        let admitted = admit(deployment, Selection::Weighted { user: None }, None, &[]);
+        let admitted = admit(deployment, RevisionSelection::Weighted { user: None }, None, &[]);
         let attempt = admitted.now_or_never().expect("no wait").expect("a slot");
         let is_error = fails(attempt.revision.number, chance.next());
-        attempt.settle(is_error);
+        attempt.finish(is_error);
         deployment.lock().latch.is_some()
     })
 }
@@ -156,7 +156,7 @@ fn rollback_applies_before_persisting_and_is_reported_after() {
     let folder = tempfile::tempdir().expect("a folder");
     let deployment = ready(3, folder.path(), 500);
     serve(&deployment, 10_000, |number, _| number == 2).expect("it is found");
-    assert_eq!(deployment.choice().shares.of(1), 1.0);
+    assert_eq!(deployment.split().shares.share_of(1), 1.0);
     assert!(!deployment.reports()[1].rolled_back);
     deployment.shared.latches.write().expect("room on the disk");
     let report = &deployment.reports()[1];

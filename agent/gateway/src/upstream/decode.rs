@@ -14,7 +14,7 @@ use crate::headers;
 /// Maximum size of a head, of trailers, or of a chunk's size line.
 const METADATA_MAX: usize = 400 * 1024;
 const HEADERS_MAX: usize = 100;
-/// Room for the headers that the gateway adds.
+/// Spare capacity for the headers that the gateway adds.
 const ADDED_HEADERS: usize = 2;
 
 /// Decodes the head of a response. Skips interim responses such as `100 Continue`.
@@ -26,6 +26,7 @@ pub(super) fn head(input: &mut BytesMut) -> Result<Option<Response<()>>, BoxErro
             .parse_response_with_uninit_headers(&mut parsed, input, &mut fields)
             .map_err(|error| format!("the response is not valid HTTP/1: {error}"))?;
         let Status::Complete(length) = progress else { return incomplete(input) };
+
         let status = StatusCode::from_u16(parsed.code.unwrap_or_default())?;
         let mut response = Response::new(());
         *response.status_mut() = status;
@@ -33,6 +34,7 @@ pub(super) fn head(input: &mut BytesMut) -> Result<Option<Response<()>>, BoxErro
         if parsed.version == Some(0) {
             *response.version_mut() = Version::HTTP_10;
         }
+
         input.advance(length);
         if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(Some(response));
@@ -58,8 +60,8 @@ fn header_map(fields: &[httparse::Header<'_>]) -> Result<HeaderMap, BoxError> {
 
 /// Returns whether the server keeps the connection open after this response.
 pub(super) fn is_keep_alive(response: &Response<()>) -> bool {
-    let has = |option| headers::has_connection_option(response.headers(), option);
-    !has("close") && (response.version() == Version::HTTP_11 || has("keep-alive"))
+    let has_option = |option| headers::has_connection_option(response.headers(), option);
+    !has_option("close") && (response.version() == Version::HTTP_11 || has_option("keep-alive"))
 }
 
 /// What comes next in a response body. Numbers are remaining bytes, and never zero.
@@ -76,22 +78,30 @@ pub(super) enum BodyDecoder {
 
 impl BodyDecoder {
     /// Determines the framing of a response, and removes a `Content-Length` that does not apply.
-    pub(super) fn of(method: &Method, response: &mut Response<()>) -> Result<Self, BoxError> {
+    pub(super) fn for_response(
+        method: &Method,
+        response: &mut Response<()>,
+    ) -> Result<Self, BoxError> {
         if method == Method::HEAD || matches!(response.status().as_u16(), 101 | 204 | 304) {
             return Ok(Self::Done);
         }
+
         let headers = response.headers_mut();
         if let Some(coding) = headers::items(headers, header::TRANSFER_ENCODING).last() {
             let is_chunked = coding.eq_ignore_ascii_case(b"chunked");
             headers.remove(header::CONTENT_LENGTH);
             return Ok(if is_chunked { Self::ChunkSize } else { Self::UntilClose });
         }
-        let (mut length, mut is_repeated) = (None, false);
+
+        let mut length = None;
+        let mut is_repeated = false;
         for item in headers::items(headers, header::CONTENT_LENGTH) {
-            let parsed = decimal(item).filter(|parsed| length.is_none_or(|known| known == *parsed));
+            let parsed = parse_decimal(item)
+                .filter(|parsed| length.is_none_or(|previous| previous == *parsed));
             let parsed = parsed.ok_or("the response has an invalid content-length")?;
             is_repeated = length.replace(parsed).is_some();
         }
+
         let Some(length) = length else { return Ok(Self::UntilClose) };
         if is_repeated {
             headers.insert(header::CONTENT_LENGTH, length.into());
@@ -105,20 +115,22 @@ impl BodyDecoder {
             match *self {
                 Self::Done => break,
                 Self::UntilClose => return Ok(Some(Frame::data(input.split().freeze()))),
-                Self::Length(left) => {
-                    let (frame, left) = data(input, left);
-                    *self = if left == 0 { Self::Done } else { Self::Length(left) };
+                Self::Length(remaining) => {
+                    let (frame, remaining) = take_data(input, remaining);
+                    *self = if remaining == 0 { Self::Done } else { Self::Length(remaining) };
                     return Ok(Some(frame));
                 }
-                Self::ChunkData(left) => {
-                    let (frame, left) = data(input, left);
-                    *self = if left == 0 { Self::ChunkEnd } else { Self::ChunkData(left) };
+                Self::ChunkData(remaining) => {
+                    let (frame, remaining) = take_data(input, remaining);
+                    *self =
+                        if remaining == 0 { Self::ChunkEnd } else { Self::ChunkData(remaining) };
                     return Ok(Some(frame));
                 }
                 Self::ChunkSize => {
-                    let line = httparse::parse_chunk_size(input).ok();
-                    let line = line.filter(|_| input[0].is_ascii_hexdigit());
-                    let line = line.ok_or("the response has an invalid chunk size")?;
+                    let line = match httparse::parse_chunk_size(input) {
+                        Ok(line) if input[0].is_ascii_hexdigit() => line,
+                        _ => return Err("the response has an invalid chunk size".into()),
+                    };
                     let Status::Complete((length, size)) = line else { return incomplete(input) };
                     input.advance(length);
                     *self = if size == 0 { Self::Trailers } else { Self::ChunkData(size) };
@@ -143,6 +155,7 @@ impl BodyDecoder {
         else {
             return incomplete(input);
         };
+
         let trailers = (!fields.is_empty()).then(|| header_map(fields)).transpose()?;
         input.advance(length);
         *self = Self::Done;
@@ -150,13 +163,13 @@ impl BodyDecoder {
     }
 }
 
-/// Takes up to `wanted` bytes. Returns them and the number still missing.
-fn data(input: &mut BytesMut, wanted: u64) -> (Frame<Bytes>, u64) {
-    let length = wanted.min(input.len() as u64);
-    (Frame::data(input.split_to(length as usize).freeze()), wanted - length)
+/// Takes up to `limit` bytes. Returns them and the number still missing.
+fn take_data(input: &mut BytesMut, limit: u64) -> (Frame<Bytes>, u64) {
+    let length = limit.min(input.len() as u64);
+    (Frame::data(input.split_to(length as usize).freeze()), limit - length)
 }
 
-fn decimal(text: &[u8]) -> Option<u64> {
+fn parse_decimal(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok().filter(|text| !text.starts_with('+'))?.parse().ok()
 }
 

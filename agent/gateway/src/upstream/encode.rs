@@ -13,19 +13,21 @@ use hyper::body::Frame;
 /// Writes the head of a request. The body is chunked unless it has a `length`.
 pub(super) fn head(output: &mut BytesMut, request: &Parts, address: &str, length: Option<u64>) {
     let Parts { method, uri, headers, .. } = request;
-    let (mark, query) = uri.query().map_or(("", ""), |query| ("?", query));
-    for part in [method.as_str(), " ", uri.path(), mark, query, " HTTP/1.1\r\n"] {
+    let (separator, query) = uri.query().map_or(("", ""), |query| ("?", query));
+    for part in [method.as_str(), " ", uri.path(), separator, query, " HTTP/1.1\r\n"] {
         output.extend_from_slice(part.as_bytes());
     }
-    fields(output, headers);
+
+    write_fields(output, headers);
     if !headers.contains_key(header::HOST) {
-        field(output, &header::HOST, address.as_bytes());
+        write_field(output, &header::HOST, address.as_bytes());
     }
+
     let expects_body = matches!(*method, Method::POST | Method::PUT | Method::PATCH);
     match length {
         Some(0) if !expects_body && !headers.contains_key(header::CONTENT_LENGTH) => {}
         Some(length) => write!(output, "content-length: {length}\r\n").expect("the buffer grows"),
-        None => field(output, &header::TRANSFER_ENCODING, b"chunked"),
+        None => write_field(output, &header::TRANSFER_ENCODING, b"chunked"),
     }
     output.extend_from_slice(b"\r\n");
 }
@@ -42,22 +44,22 @@ pub(super) fn chunk(output: &mut BytesMut, frame: Option<&Frame<Bytes>>) {
         None => {
             output.extend_from_slice(b"0\r\n");
             if let Some(trailers) = frame.and_then(Frame::trailers_ref) {
-                fields(output, trailers);
+                write_fields(output, trailers);
             }
         }
     }
     output.extend_from_slice(b"\r\n");
 }
 
-fn fields(output: &mut BytesMut, headers: &HeaderMap) {
+fn write_fields(output: &mut BytesMut, headers: &HeaderMap) {
     for (name, value) in headers {
         if name != header::CONTENT_LENGTH && name != header::TRANSFER_ENCODING {
-            field(output, name, value.as_bytes());
+            write_field(output, name, value.as_bytes());
         }
     }
 }
 
-fn field(output: &mut BytesMut, name: &HeaderName, value: &[u8]) {
+fn write_field(output: &mut BytesMut, name: &HeaderName, value: &[u8]) {
     output.extend_from_slice(name.as_ref());
     output.extend_from_slice(b": ");
     output.extend_from_slice(value);

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::{Response, StatusCode};
 use hyper::body::{Body, Frame, SizeHint};
+use runyard_support::error_chain;
 use tokio::io::{AsyncWrite as _, Interest};
 use tokio::net::TcpStream;
 
 use super::decode::{self, BodyDecoder};
-use super::pool::{ConnectionPool, ReplicaConnection, connect};
 use super::{SendError, UpstreamRequest, encode};
 use crate::body::BoxError;
-use crate::readiness::error_chain;
+use crate::connection_pool::{ConnectionPool, ReplicaConnection, connect};
 use crate::request_body::AttemptBody;
 
 /// How long a reset may take to follow the close of a connection. It must cover a round trip.
@@ -31,7 +31,8 @@ pub(super) async fn send(
     address: &str,
     pool: &ConnectionPool,
 ) -> Result<Response<Http1Exchange>, SendError> {
-    let (mut idle, started) = (pool.take(), Instant::now());
+    let mut idle = pool.take();
+    let started = Instant::now();
     loop {
         let is_reused = idle.is_some();
         let connection = match idle.take() {
@@ -41,11 +42,13 @@ pub(super) async fn send(
                 .map(ReplicaConnection::new)
                 .map_err(|error| SendError::Unreachable(format!("failed to connect: {error}")))?,
         };
+
         let mut exchange = Http1Exchange::new(connection, request, address);
         let error = match poll_fn(|context| exchange.poll_head(request, context)).await {
             Ok(head) => return Ok(head.map(|()| exchange)),
             Err(error) => error,
         };
+
         let may_resend = is_reused
             && !exchange.has_input
             && request.body.can_replay_body()
@@ -78,7 +81,7 @@ impl Http1Exchange {
         request: &UpstreamRequest,
         address: &str,
     ) -> Self {
-        let body = request.body.send();
+        let body = request.body.begin_attempt();
         let length = body.size_hint().exact();
         encode::head(&mut connection.output, &request.parts, address, length);
         Self {
@@ -122,9 +125,9 @@ impl Http1Exchange {
     ) -> Poll<Result<Response<()>, BoxError>> {
         self.advance_upload(context)?;
         let mut head = loop {
-            if !ready!(self.connection.poll_fill(context)).inspect_err(|error| {
-                self.is_reset |= is_reset(error);
-            })? {
+            let is_open = ready!(self.connection.poll_fill(context))
+                .inspect_err(|error| self.is_reset |= is_reset(error))?;
+            if !is_open {
                 return Poll::Ready(Err("the connection closed before the response".into()));
             }
             self.has_input = true;
@@ -132,10 +135,11 @@ impl Http1Exchange {
                 break head;
             }
         };
+
         if head.status() == StatusCode::SWITCHING_PROTOCOLS && !request.is_upgrade {
             return Poll::Ready(Err("the response is an upgrade that was not requested".into()));
         }
-        self.decoder = BodyDecoder::of(&request.parts.method, &mut head)?;
+        self.decoder = BodyDecoder::for_response(&request.parts.method, &mut head)?;
         self.is_keep_alive = decode::is_keep_alive(&head);
         Poll::Ready(Ok(head))
     }
@@ -146,6 +150,7 @@ impl Http1Exchange {
         if std::mem::take(&mut self.is_head_unsent) {
             self.encode_next_frame(context)?;
         }
+
         while !self.is_reset {
             let ReplicaConnection { stream, output, .. } = &mut *self.connection;
             if !output.is_empty() {
@@ -166,6 +171,7 @@ impl Http1Exchange {
     fn encode_next_frame(&mut self, context: &mut Context<'_>) -> Result<bool, BoxError> {
         let Some(body) = &mut self.upload else { return Ok(false) };
         let Poll::Ready(frame) = Pin::new(body).poll_frame(context)? else { return Ok(false) };
+
         let data = frame.as_ref().and_then(Frame::data_ref);
         if self.is_chunked {
             encode::chunk(&mut self.connection.output, frame.as_ref());
@@ -211,7 +217,7 @@ impl Body for Http1Exchange {
 
     fn size_hint(&self) -> SizeHint {
         match self.decoder {
-            BodyDecoder::Length(left) => SizeHint::with_exact(left),
+            BodyDecoder::Length(remaining) => SizeHint::with_exact(remaining),
             BodyDecoder::Done => SizeHint::with_exact(0),
             _ => SizeHint::new(),
         }

@@ -7,10 +7,10 @@ use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use runyard_support::error_chain;
 
-use super::pool::{CONNECT_TIMEOUT, IDLE_TIMEOUT};
 use super::{SendError, UpstreamRequest};
-use crate::readiness::error_chain;
+use crate::connection_pool::{CONNECT_TIMEOUT, IDLE_TIMEOUT};
 use crate::request_body::AttemptBody;
 use crate::threads::{self, THREADS_MAX};
 
@@ -55,19 +55,21 @@ impl Http2Client {
         let uri = uri.map_err(|error| {
             SendError::Unreachable(format!("invalid replica address `{address}`: {error}"))
         })?;
+
         let send = || {
             let mut parts = request.parts.clone();
             parts.uri = uri.clone();
             // It must not differ from `:authority`.
             parts.headers.remove(header::HOST);
             self.0[threads::current_index()]
-                .request(Request::from_parts(parts, request.body.send()))
+                .request(Request::from_parts(parts, request.body.begin_attempt()))
         };
-        let sent = match send().await {
+
+        let result = match send().await {
             Err(error) if is_unprocessed(&error) && request.body.can_replay_body() => send().await,
-            sent => sent,
+            result => result,
         };
-        sent.map_err(|error| {
+        result.map_err(|error| {
             let kind = if error.is_connect() { SendError::Unreachable } else { SendError::Broken };
             kind(error_chain(&error))
         })

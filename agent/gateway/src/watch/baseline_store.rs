@@ -19,7 +19,7 @@ pub(crate) struct BaselineStore {
     path: PathBuf,
     state: Mutex<BaselineStoreState>,
     /// Wakes the writer task.
-    unwritten: Arc<Notify>,
+    wake_writer: Arc<Notify>,
 }
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ struct BaselineStoreState {
 
 impl BaselineStore {
     /// Loads the baselines. An unreadable file is ignored, because serving matters more.
-    pub(crate) fn open(folder: &Path, unwritten: Arc<Notify>) -> Self {
+    pub(crate) fn open(folder: &Path, wake_writer: Arc<Notify>) -> Self {
         let path = folder.join(FILE);
         let read = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         let baselines = read.unwrap_or_else(|error| {
@@ -43,7 +43,7 @@ impl BaselineStore {
         Self {
             path,
             state: Mutex::new(BaselineStoreState { baselines, is_written: true }),
-            unwritten,
+            wake_writer,
         }
     }
 
@@ -55,24 +55,24 @@ impl BaselineStore {
         let mut state = self.lock();
         state.baselines.entry(deployment.to_owned()).or_default().insert(revision, baseline);
         state.is_written = false;
-        self.unwritten.notify_one();
+        self.wake_writer.notify_one();
     }
 
     /// Removes the baselines of a deployment's revisions that fail `keep`.
     pub(super) fn retain(&self, deployment: &str, keep: impl Fn(u32) -> bool) {
         let mut state = self.lock();
         let Some(revisions) = state.baselines.get_mut(deployment) else { return };
-        let before = revisions.len();
+        let count_before = revisions.len();
         revisions.retain(|revision, _| keep(*revision));
-        if revisions.len() < before {
+        if revisions.len() < count_before {
             state.baselines.retain(|_, revisions| !revisions.is_empty());
             state.is_written = false;
-            self.unwritten.notify_one();
+            self.wake_writer.notify_one();
         }
     }
 
-    /// Persists pending changes with `replace`. After a failure, the next call tries again.
-    pub(crate) fn write(&self, replace: impl FnOnce(&Path, &[u8]) -> io::Result<()>) {
+    /// Persists pending changes with `replace_file`. After a failure, the next call tries again.
+    pub(crate) fn write(&self, replace_file: impl FnOnce(&Path, &[u8]) -> io::Result<()>) {
         let bytes = {
             let mut state = self.lock();
             if std::mem::replace(&mut state.is_written, true) {
@@ -80,7 +80,8 @@ impl BaselineStore {
             }
             serde_json::to_vec(&state.baselines).map_err(io::Error::from)
         };
-        if let Err(error) = bytes.and_then(|bytes| replace(&self.path, &bytes)) {
+
+        if let Err(error) = bytes.and_then(|bytes| replace_file(&self.path, &bytes)) {
             tracing::warn!(%error, "failed to persist watch baselines");
             self.lock().is_written = false;
         }

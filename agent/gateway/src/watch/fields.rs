@@ -19,30 +19,31 @@ pub(super) struct FieldReader {
     values: Vec<WatchValue>,
     buffer: Vec<u8>,
     /// Selects one element of each array, because a response's elements are not independent.
-    draw: u64,
+    random: u64,
     is_stream: bool,
     has_json: bool,
     unreadable: Option<&'static str>,
 }
 
 impl FieldReader {
-    pub(super) fn new(paths: Arc<[String]>, draw: u64) -> Self {
-        let (values, buffer) = (vec![WatchValue::Missing; paths.len()], Vec::new());
-        Self { paths, values, buffer, draw, is_stream: false, has_json: false, unreadable: None }
+    pub(super) fn new(paths: Arc<[String]>, random: u64) -> Self {
+        let values = vec![WatchValue::Missing; paths.len()];
+        let buffer = Vec::new();
+        Self { paths, values, buffer, random, is_stream: false, has_json: false, unreadable: None }
     }
 
-    pub(super) fn head(&mut self, headers: &HeaderMap) {
+    pub(super) fn record_head(&mut self, headers: &HeaderMap) {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-        let kind = text(header::CONTENT_TYPE).unwrap_or_default();
-        self.is_stream = STREAM_TYPES.iter().any(|stream| kind.contains(stream));
-        if kind.starts_with("application/grpc") {
+        let content_type = text(header::CONTENT_TYPE).unwrap_or_default();
+        self.is_stream = STREAM_TYPES.iter().any(|stream| content_type.contains(stream));
+        if content_type.starts_with("application/grpc") {
             self.unreadable = Some("gRPC");
         } else if text(header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
             self.unreadable = Some("compressed");
         }
     }
 
-    pub(super) fn data(&mut self, data: &[u8]) {
+    pub(super) fn record_data(&mut self, data: &[u8]) {
         if !self.is_stream {
             return self.append(data);
         }
@@ -60,8 +61,8 @@ impl FieldReader {
         if let Ok(document) = serde_json::from_slice::<Value>(text) {
             self.has_json = true;
             for (path, value) in self.paths.iter().zip(&mut self.values) {
-                if let Some(found) = find(&document, path, self.draw) {
-                    *value = found;
+                if let Some(field) = find_value(&document, path, self.random) {
+                    *value = field;
                 }
             }
         }
@@ -71,7 +72,8 @@ impl FieldReader {
     /// Returns the values by path, or none if the body was unreadable. A body that is readable but
     /// not JSON lacks every field, so that a model that starts to answer with garbage is noticed.
     pub(super) fn values(&self) -> impl Iterator<Item = (&String, &WatchValue)> {
-        self.paths.iter().zip(&self.values).filter(|_| self.unreadable.is_none())
+        let values = if self.unreadable.is_some() { &[][..] } else { &self.values };
+        self.paths.iter().zip(values)
     }
 
     /// Returns why no JSON was read.
@@ -91,16 +93,16 @@ impl FieldReader {
     }
 }
 
-/// Follows a path. Where it gives no index for an array, `draw` selects the element.
-fn find(mut value: &Value, path: &str, mut draw: u64) -> Option<WatchValue> {
+/// Follows a path. Where it gives no index for an array, `random` selects the element.
+fn find_value(mut value: &Value, path: &str, mut random: u64) -> Option<WatchValue> {
     let mut steps = path.split('.').peekable();
     loop {
         value = match (value, steps.peek()) {
             (Value::Array(items), step) => match step.and_then(|step| step.parse::<usize>().ok()) {
                 Some(index) => steps.next().and(items.get(index))?,
                 None => {
-                    let index = draw.checked_rem(items.len() as u64)?;
-                    draw /= items.len() as u64;
+                    let index = random.checked_rem(items.len() as u64)?;
+                    random /= items.len() as u64;
                     items.get(index as usize)?
                 }
             },

@@ -12,7 +12,8 @@ use runyard_types::{DeploymentName, ProjectName};
 use super::baseline_store::BaselineStore;
 use super::fields::FieldReader;
 use super::observation::{
-    Admission, Ending, MirrorDraw, MirrorLink, Observation, ResponseSample, Ticket,
+    MirrorDraw, MirrorLink, Observation, RequestEnding, ResponseSample, RoutingTicket,
+    SampleAdmission,
 };
 use super::watched_revision::{MIRROR_WEIGHT, WatchReport, WatchedRevision, predecessor};
 use crate::route::{Route, RouteRevision};
@@ -44,7 +45,8 @@ impl Watch {
         name: &DeploymentName,
         store: &Arc<BaselineStore>,
     ) -> Self {
-        let (key, store) = (format!("{project}/{name}"), Arc::clone(store));
+        let key = format!("{project}/{name}");
+        let store = Arc::clone(store);
         Self { key, store, samples_responses: AtomicBool::new(false), state: Mutex::default() }
     }
 
@@ -55,17 +57,24 @@ impl Watch {
         if route.is_some_and(|route| route.revisions.is_empty()) {
             return;
         }
+
         if let Some(route) = route {
             route.revisions.iter().for_each(|spec| self.update_revision(&mut state, route, spec));
         }
-        let is_routed =
-            |number| route.is_some_and(|r| r.revisions.iter().any(|spec| spec.number == number));
+        let is_routed = |number| {
+            route.is_some_and(|route| route.revisions.iter().any(|spec| spec.number == number))
+        };
         state.revisions.retain(|watched| is_routed(watched.number()));
         self.store.retain(&self.key, is_routed);
-        let all = || state.revisions.iter().map(|watched| &watched.monitor.spec().settings);
-        let is_timed = all().any(|settings| settings.latency.or(settings.first_byte).is_some());
-        let paths: BTreeSet<String> =
-            all().flat_map(|settings| &settings.fields).map(|field| field.path.clone()).collect();
+
+        let all_settings =
+            || state.revisions.iter().map(|watched| &watched.monitor.spec().settings);
+        let is_timed =
+            all_settings().any(|settings| settings.latency.or(settings.first_byte).is_some());
+        let paths: BTreeSet<String> = all_settings()
+            .flat_map(|settings| &settings.fields)
+            .map(|field| field.path.clone())
+            .collect();
         self.samples_responses.store(is_timed || !paths.is_empty(), Ordering::Relaxed);
         state.paths = paths.into_iter().collect();
     }
@@ -78,10 +87,11 @@ impl Watch {
         shares: &Arc<TrafficShares>,
         user: Option<u64>,
     ) -> Observation {
-        let ticket = Ticket { revision, shares: Arc::clone(shares), user, mirror: None };
+        let ticket = RoutingTicket { revision, shares: Arc::clone(shares), user, mirror: None };
         if !self.samples_responses.load(Ordering::Relaxed) {
             return Observation { ticket, link: None, sample: None };
         }
+
         let mut state = self.lock();
         let timing = state.admit(SampleKind::Timing, &ticket, true);
         let fields =
@@ -94,14 +104,15 @@ impl Watch {
         let is_chosen = random().is_multiple_of(2);
         original.ticket.mirror = Some(MirrorDraw { shadow, is_chosen: !is_chosen });
         let mirror = Some(MirrorDraw { shadow, is_chosen });
-        let ticket = Ticket { revision: shadow, mirror, ..original.ticket.clone() };
-        let [link, other] = MirrorLink::pair().map(Some);
-        original.link = other;
+        let ticket = RoutingTicket { revision: shadow, mirror, ..original.ticket.clone() };
+        let [link, original_link] = MirrorLink::pair().map(Some);
+        original.link = original_link;
         let mut copy = Observation { ticket, link, sample: None };
+
         if self.samples_responses.load(Ordering::Relaxed) {
             let chosen = if is_chosen { &mut copy.sample } else { &mut original.sample };
             let (mut timing, mut fields) =
-                chosen.as_ref().map(|s| (s.timing, s.fields)).unwrap_or_default();
+                chosen.as_ref().map(|sample| (sample.timing, sample.fields)).unwrap_or_default();
             let mut state = self.lock();
             let now_ms = state.now_ms();
             timing.split =
@@ -113,30 +124,33 @@ impl Watch {
     }
 
     /// Records the end of a request. Returns the revisions whose tests have crossed.
-    pub(crate) fn finish(&self, observation: Observation, ending: Ending) -> Vec<u32> {
+    pub(crate) fn finish(&self, observation: Observation, ending: RequestEnding) -> Vec<u32> {
         let Observation { mut ticket, link, sample } = observation;
-        let has_client_left = ending == Ending::Abandoned && !ticket.is_copy();
+        let has_client_left = ending == RequestEnding::Abandoned && !ticket.is_copy();
         if let (Some(mirror), Some(link)) = (&mut ticket.mirror, link) {
             mirror.is_chosen &= !has_client_left && link.finish();
         }
-        let is_error = ending == Ending::Failed;
-        let response = sample.filter(|_| !is_error).map(|mut sample| {
-            let took = sample.started.elapsed();
+
+        let is_error = ending == RequestEnding::Failed;
+        let sample = if is_error { None } else { sample };
+        let response = sample.map(|mut sample| {
+            let latency = sample.started.elapsed();
             match &mut sample.reader {
-                Some(reader) if ending == Ending::Complete => reader.parse_buffer(),
+                Some(reader) if ending == RequestEnding::Complete => reader.parse_buffer(),
                 incomplete => *incomplete = None,
             }
-            (sample, took)
+            (sample, latency)
         });
+
         let mut state = self.lock();
-        let outcome = (ending != Ending::Abandoned)
+        let outcome = (ending != RequestEnding::Abandoned)
             .then(|| state.admit(SampleKind::Outcome, &ticket, is_error));
-        self.feed(&mut state, |watched| {
+        self.feed_monitors(&mut state, |watched| {
             if let Some(admission) = outcome {
                 watched.observe_outcome(&ticket, admission, is_error);
             }
-            if let Some((sample, took)) = &response {
-                watched.observe_response(&ticket, sample, *took);
+            if let Some((sample, latency)) = &response {
+                watched.observe_response(&ticket, sample, *latency);
             }
         })
     }
@@ -144,17 +158,22 @@ impl Watch {
     /// Records that a request was refused because its revision was full. Side by side, that counts
     /// as an error of an old revision. Otherwise the canary would serve more than its share of the
     /// observed requests, and so have more than its share of the errors.
-    pub(crate) fn refused(&self, revision: u32, shares: &Arc<TrafficShares>, user: Option<u64>) {
-        let ticket = Ticket { revision, shares: Arc::clone(shares), user, mirror: None };
+    pub(crate) fn record_refusal(
+        &self,
+        revision: u32,
+        shares: &Arc<TrafficShares>,
+        user: Option<u64>,
+    ) {
+        let ticket = RoutingTicket { revision, shares: Arc::clone(shares), user, mirror: None };
         let mut state = self.lock();
         let split = state.admit_to_split(SampleKind::Outcome, &ticket, true);
         for watched in state.revisions.iter_mut().filter(|watched| watched.number() != revision) {
-            watched.observe_outcome(&ticket, Admission { split, baseline: false }, true);
+            watched.observe_outcome(&ticket, SampleAdmission { split, baseline: false }, true);
         }
     }
 
     /// Records feedback. Returns the revisions whose tests have crossed.
-    pub(crate) fn score(&self, ticket: &Ticket, score: f64) -> Vec<u32> {
+    pub(crate) fn record_score(&self, ticket: &RoutingTicket, score: f64) -> Vec<u32> {
         let mut state = self.lock();
         let admission = state.admit(SampleKind::Score, ticket, true);
         // A bad score and a failed request share their user's one turn in the error test.
@@ -165,9 +184,10 @@ impl Watch {
             .any(|watched| watched.split_weight(ticket).is_some() && !watched.tests_feedback());
         let split =
             is_bad && tests_errors && state.admit_to_split(SampleKind::Outcome, ticket, true);
-        self.feed(&mut state, |watched| match watched.monitor.spec().settings.feedback {
+
+        self.feed_monitors(&mut state, |watched| match watched.monitor.spec().settings.feedback {
             Some(_) => watched.observe_score(ticket, admission, score),
-            None => watched.observe_outcome(ticket, Admission { split, ..admission }, is_bad),
+            None => watched.observe_outcome(ticket, SampleAdmission { split, ..admission }, is_bad),
         })
     }
 
@@ -197,22 +217,27 @@ impl Watch {
     fn update_revision(&self, state: &mut WatchState, route: &Route, spec: &RouteRevision) {
         if state.find(spec.number).is_none() {
             let (revision, old_revision) = (spec.number, spec.baseline_revision);
-            let wanted = MonitorSpec { revision, old_revision, settings: spec.watch.clone() };
+            let monitor_spec = MonitorSpec { revision, old_revision, settings: spec.watch.clone() };
             let old = state.find(predecessor(route, spec)).map(|old| &old.monitor);
-            let mut monitor = RevisionMonitor::new(wanted, route.gateways, old);
+            let mut monitor = RevisionMonitor::new(monitor_spec, route.gateways, old);
             if let Some(baseline) = self.store.get(&self.key, revision) {
                 monitor.restart(&baseline);
             }
             state.revisions.push(WatchedRevision::new(monitor, spec.watch_epoch));
-            // A new rollout assigns users anew.
+            // A new rollout reassigns the users.
             state.sampler = WatchSampler::default();
         }
+
         if let Some(watched) = state.find(spec.number) {
             watched.update(route, spec);
         }
     }
 
-    fn feed(&self, state: &mut WatchState, observe: impl Fn(&mut WatchedRevision)) -> Vec<u32> {
+    fn feed_monitors(
+        &self,
+        state: &mut WatchState,
+        observe: impl Fn(&mut WatchedRevision),
+    ) -> Vec<u32> {
         let mut crossed = Vec::new();
         for watched in &mut state.revisions {
             observe(watched);
@@ -236,23 +261,34 @@ impl WatchState {
         self.revisions.iter_mut().find(|watched| watched.number() == revision)
     }
 
-    /// Asks the sampler about an observation. One that is not `informative` side by side, such as a
+    /// Asks the sampler about an observation. One that is not informative side by side, such as a
     /// success, does not use up its user's turn there.
-    fn admit(&mut self, kind: SampleKind, ticket: &Ticket, informative: bool) -> Admission {
+    fn admit(
+        &mut self,
+        kind: SampleKind,
+        ticket: &RoutingTicket,
+        is_informative: bool,
+    ) -> SampleAdmission {
         let baseline = !ticket.is_copy();
         if ticket.user.is_none() && kind != SampleKind::Timing {
-            return Admission { split: true, baseline };
+            return SampleAdmission { split: true, baseline };
         }
+
         let now_ms = self.now_ms();
-        Admission {
-            split: self.admit_to_split(kind, ticket, informative),
+        SampleAdmission {
+            split: self.admit_to_split(kind, ticket, is_informative),
             baseline: baseline && self.sampler.admit_to_baseline(kind, ticket.user, now_ms),
         }
     }
 
-    fn admit_to_split(&mut self, kind: SampleKind, ticket: &Ticket, informative: bool) -> bool {
+    fn admit_to_split(
+        &mut self,
+        kind: SampleKind,
+        ticket: &RoutingTicket,
+        is_informative: bool,
+    ) -> bool {
         // The coin of a mirrored request does not depend on its user.
-        let user = ticket.user.filter(|_| informative && ticket.mirror.is_none());
+        let user = if is_informative && ticket.mirror.is_none() { ticket.user } else { None };
         let weight = self.revisions.iter().find_map(|watched| watched.split_weight(ticket));
         weight.is_some_and(|weight| {
             let now_ms = self.now_ms();
@@ -260,7 +296,11 @@ impl WatchState {
         })
     }
 
-    fn sample(&self, timing: Admission, fields: Admission) -> Option<Box<ResponseSample>> {
+    fn sample(
+        &self,
+        timing: SampleAdmission,
+        fields: SampleAdmission,
+    ) -> Option<Box<ResponseSample>> {
         (timing.is_used() || fields.is_used()).then(|| {
             let reader =
                 fields.is_used().then(|| FieldReader::new(Arc::clone(&self.paths), random()));

@@ -11,7 +11,7 @@ use crate::traffic_split::TrafficShares;
 
 /// How a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum RequestEnding {
     Complete,
     Failed,
     /// The client left. Its wait still counts, or a revision too slow for any client would pass.
@@ -20,7 +20,7 @@ pub(crate) enum Ending {
 
 /// How a request was routed.
 #[derive(Debug, Clone)]
-pub(crate) struct Ticket {
+pub(crate) struct RoutingTicket {
     pub(super) revision: u32,
     pub(super) shares: Arc<TrafficShares>,
     /// The hash of the sticky header.
@@ -46,7 +46,7 @@ pub(super) struct MirrorLink {
 
 /// The uses for which the sampler admitted an observation.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Admission {
+pub(super) struct SampleAdmission {
     pub(super) split: bool,
     pub(super) baseline: bool,
 }
@@ -54,7 +54,7 @@ pub(super) struct Admission {
 /// A request in flight.
 #[derive(Debug)]
 pub(crate) struct Observation {
-    pub(super) ticket: Ticket,
+    pub(super) ticket: RoutingTicket,
     pub(super) link: Option<MirrorLink>,
     /// `None` unless the request's times or fields are sampled.
     pub(super) sample: Option<Box<ResponseSample>>,
@@ -62,8 +62,8 @@ pub(crate) struct Observation {
 
 #[derive(Debug)]
 pub(super) struct ResponseSample {
-    pub(super) timing: Admission,
-    pub(super) fields: Admission,
+    pub(super) timing: SampleAdmission,
+    pub(super) fields: SampleAdmission,
     pub(super) started: Instant,
     pub(super) first_byte: Option<Duration>,
     pub(super) reader: Option<FieldReader>,
@@ -88,13 +88,13 @@ impl Drop for MirrorLink {
     }
 }
 
-impl Admission {
+impl SampleAdmission {
     pub(super) fn is_used(self) -> bool {
         self.split || self.baseline
     }
 }
 
-impl Ticket {
+impl RoutingTicket {
     /// Returns whether this is the copy of a mirrored request.
     pub(super) fn is_copy(&self) -> bool {
         self.mirror.is_some_and(|mirror| mirror.shadow == self.revision)
@@ -103,8 +103,8 @@ impl Ticket {
 
 impl Observation {
     /// Returns what is needed to count feedback on the response, which a copy never gets.
-    pub(crate) fn ticket(&self) -> Ticket {
-        Ticket { mirror: None, ..self.ticket.clone() }
+    pub(crate) fn ticket(&self) -> RoutingTicket {
+        RoutingTicket { mirror: None, ..self.ticket.clone() }
     }
 
     /// Excludes the time so far from the request's times.
@@ -115,22 +115,26 @@ impl Observation {
     }
 
     /// Records the response's head. Only successful responses have their times and fields compared.
-    pub(crate) fn head(&mut self, status: StatusCode, headers: &HeaderMap) {
+    pub(crate) fn record_head(&mut self, status: StatusCode, headers: &HeaderMap) {
         let is_grpc_refusal = || headers.get("grpc-status").is_some_and(|code| code != "0");
         if self.sample.is_some() && (!status.is_success() || is_grpc_refusal()) {
             self.sample = None;
         } else if let Some(reader) = self.sample.as_mut().and_then(|sample| sample.reader.as_mut())
         {
-            reader.head(headers);
+            reader.record_head(headers);
         }
     }
 
     /// Records a part of the response's body.
-    pub(crate) fn data(&mut self, data: &[u8]) {
-        let Some(sample) = self.sample.as_deref_mut().filter(|_| !data.is_empty()) else { return };
+    pub(crate) fn record_data(&mut self, data: &[u8]) {
+        let Some(sample) = self.sample.as_deref_mut() else { return };
+        if data.is_empty() {
+            return;
+        }
+
         sample.first_byte.get_or_insert_with(|| sample.started.elapsed());
         if let Some(reader) = &mut sample.reader {
-            reader.data(data);
+            reader.record_data(data);
         }
     }
 }

@@ -6,7 +6,7 @@ use runyard_evaluation::watch::{
     EventCount, RevisionMonitor, SampleRole, SignalKey, WatchSignal, WatchValue,
 };
 
-use super::observation::{Admission, ResponseSample, Ticket};
+use super::observation::{ResponseSample, RoutingTicket, SampleAdmission};
 use crate::route::{Route, RouteRevision};
 
 /// The weight of either side of a mirrored request.
@@ -33,7 +33,7 @@ pub(super) struct WatchedRevision {
     is_rolled_out: bool,
     predecessor: u32,
     /// The number of responses without readable JSON, and the latest cause.
-    unread: (u64, &'static str),
+    unreadable: (u64, &'static str),
 }
 
 /// Returns the revision with whose errors a revision's are compared, or 0.
@@ -50,7 +50,7 @@ impl WatchedRevision {
             is_fallback: false,
             is_rolled_out: false,
             predecessor: 0,
-            unread: (0, ""),
+            unreadable: (0, ""),
         }
     }
 
@@ -66,9 +66,11 @@ impl WatchedRevision {
         self.is_fallback = route.serving == spec.number;
         self.is_rolled_out = self.is_fallback || spec.weight_permille >= 1_000;
         self.predecessor = predecessor(route, spec);
+
         self.monitor.set_gateways(route.gateways);
         let errors = EventCount { events: spec.baseline_errors, total: spec.baseline_requests };
         self.monitor.set_reported_errors(errors, spec.traffic.sticky_header.is_some());
+
         if std::mem::replace(&mut self.epoch, spec.watch_epoch) != spec.watch_epoch {
             self.monitor.restart(&self.monitor.baseline());
             self.alarm = None;
@@ -81,14 +83,14 @@ impl WatchedRevision {
     }
 
     /// Returns this revision's weight if the request compares it with its predecessor side by side.
-    pub(super) fn split_weight(&self, ticket: &Ticket) -> Option<f64> {
+    pub(super) fn split_weight(&self, ticket: &RoutingTicket) -> Option<f64> {
         self.weight_against(ticket, self.predecessor)
     }
 
     pub(super) fn observe_outcome(
         &mut self,
-        ticket: &Ticket,
-        admission: Admission,
+        ticket: &RoutingTicket,
+        admission: SampleAdmission,
         is_error: bool,
     ) {
         if let Some(role) = self.role(ticket, admission, self.predecessor) {
@@ -96,7 +98,12 @@ impl WatchedRevision {
         }
     }
 
-    pub(super) fn observe_score(&mut self, ticket: &Ticket, admission: Admission, score: f64) {
+    pub(super) fn observe_score(
+        &mut self,
+        ticket: &RoutingTicket,
+        admission: SampleAdmission,
+        score: f64,
+    ) {
         if let Some(role) = self.value_role(ticket, admission) {
             self.monitor.observe(role, SignalKey::Feedback, &WatchValue::Number(score));
         }
@@ -104,20 +111,21 @@ impl WatchedRevision {
 
     pub(super) fn observe_response(
         &mut self,
-        ticket: &Ticket,
+        ticket: &RoutingTicket,
         sample: &ResponseSample,
-        took: Duration,
+        latency: Duration,
     ) {
         if let Some(role) = self.value_role(ticket, sample.timing) {
-            let first_byte = sample.first_byte.unwrap_or(took);
-            for (key, time) in [(SignalKey::Latency, took), (SignalKey::FirstByte, first_byte)] {
+            let first_byte = sample.first_byte.unwrap_or(latency);
+            for (key, time) in [(SignalKey::Latency, latency), (SignalKey::FirstByte, first_byte)] {
                 self.monitor.observe(role, key, &WatchValue::Number(time.as_secs_f64() * 1e3));
             }
         }
+
         if let (Some(role), Some(reader)) = (self.value_role(ticket, sample.fields), &sample.reader)
         {
             if let Some(problem) = reader.problem() {
-                self.unread = (self.unread.0 + 1, problem);
+                self.unreadable = (self.unreadable.0 + 1, problem);
             }
             for (path, value) in reader.values() {
                 self.monitor.observe(role, SignalKey::Field(path), value);
@@ -127,39 +135,49 @@ impl WatchedRevision {
 
     pub(super) fn report(&self) -> WatchReport {
         let mut signals = self.monitor.signals();
-        if let (count @ 1.., cause) = self.unread {
+        if let (count @ 1.., cause) = self.unreadable {
             let prefix = SignalKey::Field("").name();
             for signal in signals.iter_mut().filter(|signal| signal.name.starts_with(&prefix)) {
                 signal.detail += &format!("; unreadable responses: {count} ({cause})");
             }
         }
+
         let alarm = self.alarm.clone().unwrap_or_default();
         WatchReport { e_value: self.monitor.error_e_value(), alarm, epoch: self.epoch, signals }
     }
 
-    fn value_role(&self, ticket: &Ticket, admission: Admission) -> Option<SampleRole> {
+    fn value_role(&self, ticket: &RoutingTicket, admission: SampleAdmission) -> Option<SampleRole> {
         self.role(ticket, admission, self.monitor.spec().old_revision)
     }
 
-    fn role(&self, ticket: &Ticket, admission: Admission, old: u32) -> Option<SampleRole> {
+    fn role(
+        &self,
+        ticket: &RoutingTicket,
+        admission: SampleAdmission,
+        old_revision: u32,
+    ) -> Option<SampleRole> {
         let is_new = ticket.revision == self.number();
-        if !is_new && ticket.revision != old {
+        if !is_new && ticket.revision != old_revision {
             return None;
         }
-        let is_alone = self.is_rolled_out && ticket.shares.of(self.number()) >= 1.0;
-        let weight = self.weight_against(ticket, old).filter(|_| admission.split);
+
+        let serves_alone = self.is_rolled_out && ticket.shares.share_of(self.number()) >= 1.0;
+        let weight = if admission.split { self.weight_against(ticket, old_revision) } else { None };
         Some(SampleRole {
             is_new,
             weight,
-            for_baseline: admission.baseline && (!is_new || is_alone),
+            for_baseline: admission.baseline && (!is_new || serves_alone),
         })
     }
 
-    fn weight_against(&self, ticket: &Ticket, old: u32) -> Option<f64> {
+    fn weight_against(&self, ticket: &RoutingTicket, old_revision: u32) -> Option<f64> {
         if let Some(mirror) = ticket.mirror.filter(|mirror| mirror.shadow == self.number()) {
             return mirror.is_chosen.then_some(MIRROR_WEIGHT);
         }
-        let (new, old) = (ticket.shares.of(self.number()), ticket.shares.of(old));
-        (new > 0.0 && new < 1.0 && old > 0.0).then(|| new / (new + old))
+
+        let new_share = ticket.shares.share_of(self.number());
+        let old_share = ticket.shares.share_of(old_revision);
+        (new_share > 0.0 && new_share < 1.0 && old_share > 0.0)
+            .then(|| new_share / (new_share + old_share))
     }
 }

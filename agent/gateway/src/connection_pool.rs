@@ -11,11 +11,11 @@ use tokio::net::TcpStream;
 
 use crate::threads::{self, THREADS_MAX};
 
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shorter than the time after which common servers close an idle connection: two seconds for
 /// gunicorn, five for uvicorn.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bounds on the room for one read. It follows the size of the previous read.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bounds on the buffer space for one read. It follows the size of the previous read.
 const READ_MIN: usize = 4 * 1024;
 const READ_MAX: usize = 128 * 1024;
 
@@ -27,26 +27,32 @@ pub(crate) async fn connect(address: &str) -> io::Result<TcpStream> {
 }
 
 #[derive(Debug)]
-pub(super) struct ReplicaConnection {
-    pub(super) stream: TcpStream,
+pub(crate) struct ReplicaConnection {
+    pub(crate) stream: TcpStream,
     /// Received bytes that are not decoded yet.
-    pub(super) input: BytesMut,
+    pub(crate) input: BytesMut,
     /// Unsent bytes: at most a request's head and one frame of its body.
-    pub(super) output: BytesMut,
-    last_read: usize,
+    pub(crate) output: BytesMut,
+    last_read_bytes: usize,
 }
 
 impl ReplicaConnection {
-    pub(super) fn new(stream: TcpStream) -> Box<Self> {
-        Box::new(Self { stream, input: BytesMut::new(), output: BytesMut::new(), last_read: 0 })
+    pub(crate) fn new(stream: TcpStream) -> Box<Self> {
+        Box::new(Self {
+            stream,
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            last_read_bytes: 0,
+        })
     }
 
     /// Reads more input. Returns `false` at the end of the stream.
-    pub(super) fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
-        self.input.reserve((self.last_read * 2).clamp(READ_MIN, READ_MAX));
+    pub(crate) fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
+        self.input.reserve((self.last_read_bytes * 2).clamp(READ_MIN, READ_MAX));
         let stream = Pin::new(&mut self.stream);
-        self.last_read = ready!(tokio_util::io::poll_read_buf(stream, context, &mut self.input))?;
-        Poll::Ready(Ok(self.last_read > 0))
+        self.last_read_bytes =
+            ready!(tokio_util::io::poll_read_buf(stream, context, &mut self.input))?;
+        Poll::Ready(Ok(self.last_read_bytes > 0))
     }
 }
 
@@ -69,9 +75,11 @@ impl IdleConnections {
 
     fn pop(&self) -> Option<Box<ReplicaConnection>> {
         loop {
-            let (connection, since) = self.lock().pop()?;
+            let (connection, idle_since) = self.lock().pop()?;
             // This makes no system call unless the server has closed or written.
-            if since.elapsed() < IDLE_TIMEOUT && would_block(connection.stream.try_read(&mut [0])) {
+            if idle_since.elapsed() < IDLE_TIMEOUT
+                && would_block(connection.stream.try_read(&mut [0]))
+            {
                 return Some(connection);
             }
         }
@@ -81,7 +89,7 @@ impl IdleConnections {
 impl ConnectionPool {
     /// Takes an idle connection, from another thread if necessary. A server that handles one
     /// connection at a time would not accept a new one while another is idle.
-    pub(super) fn take(&self) -> Option<Box<ReplicaConnection>> {
+    pub(crate) fn take(&self) -> Option<Box<ReplicaConnection>> {
         self.0[threads::current_index()].pop().or_else(|| {
             let stream = self.0.iter().find_map(IdleConnections::pop)?.stream.into_std().ok()?;
             let stream = would_block(stream.peek(&mut [0])).then_some(stream)?;
@@ -89,13 +97,13 @@ impl ConnectionPool {
         })
     }
 
-    pub(super) fn put(&self, connection: Box<ReplicaConnection>) {
+    pub(crate) fn put(&self, connection: Box<ReplicaConnection>) {
         self.0[threads::current_index()].lock().push((connection, Instant::now()));
     }
 
     pub(crate) fn close_expired(&self, now: Instant) {
         for idle in &self.0 {
-            idle.lock().retain(|(_, since)| now - *since < IDLE_TIMEOUT);
+            idle.lock().retain(|(_, idle_since)| now - *idle_since < IDLE_TIMEOUT);
         }
     }
 }
