@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Copy bandwidth, in bytes per second, below which a device counts as slow. This is less than one
 /// PCIe 3 lane.
-const SLOW: u64 = 900_000_000;
+const SLOW_COPY_RATE: u64 = 900_000_000;
 
 /// The result of a device's self-test.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,30 +53,33 @@ impl DeviceChecker {
         Self { exe, library, verb, stuck: Mutex::default() }
     }
 
-    /// Runs a self-test on a device. Blocks until the test finishes, `unwanted` returns `true`, or
-    /// the test times out. A timeout is itself a symptom.
-    pub(crate) fn check(&self, uuid: &str, unwanted: impl Fn() -> bool) -> CheckOutcome {
+    /// Runs a self-test on a device. Blocks until the test finishes, `is_cancelled` returns `true`,
+    /// or the test times out. A timeout is itself a symptom.
+    pub(crate) fn check(&self, uuid: &str, is_cancelled: impl Fn() -> bool) -> CheckOutcome {
         let mut stuck = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
         stuck.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
         if !stuck.is_empty() {
             return CheckOutcome::Unknown("a previous self-test is still hung".into());
         }
         drop(stuck);
-        let mut child = match self.start(uuid) {
+
+        let mut child = match self.spawn_child(uuid) {
             Ok(child) => child,
             Err(error) => {
                 return CheckOutcome::Unknown(format!("failed to start the self-test: {error}"));
             }
         };
-        let begun = Instant::now();
-        let given_up = loop {
+
+        let started = Instant::now();
+        let early_outcome = loop {
             match child.try_wait() {
                 Ok(Some(_)) => break None,
-                Ok(None) if unwanted() => break Some(CheckOutcome::Unwanted),
-                // CPU starvation on the host is not the device's fault, so `has_test_timed_out` discounts it.
-                Ok(None) if has_test_timed_out(begun.elapsed(), &child) => {
-                    let took = format!("after {} s", CHECK_TIMEOUT.as_secs());
-                    break Some(CheckOutcome::bad(Symptom::CheckHangs, took));
+                Ok(None) if is_cancelled() => break Some(CheckOutcome::Cancelled),
+                // CPU starvation on the host is not the device's fault, so `has_test_timed_out`
+                // discounts it.
+                Ok(None) if has_test_timed_out(started.elapsed(), &child) => {
+                    let detail = format!("after {} s", CHECK_TIMEOUT.as_secs());
+                    break Some(CheckOutcome::with_symptom(Symptom::CheckHangs, detail));
                 }
                 Ok(None) => std::thread::sleep(POLL_INTERVAL),
                 Err(error) => {
@@ -86,24 +89,25 @@ impl DeviceChecker {
                 }
             }
         };
-        if let Some(given_up) = given_up {
-            self.end(child);
-            return given_up;
+        if let Some(early_outcome) = early_outcome {
+            self.kill_child(child);
+            return early_outcome;
         }
-        let mut said = String::new();
+
+        let mut output = String::new();
         // A process that crashed or was OOM-killed leaves no output.
-        let _ = child.stdout.take().map(|mut stdout| stdout.read_to_string(&mut said));
-        match serde_json::from_str::<SelfTestResult>(&said) {
-            Ok(found) => found.into(),
+        let _ = child.stdout.take().map(|mut stdout| stdout.read_to_string(&mut output));
+        match serde_json::from_str::<SelfTestResult>(&output) {
+            Ok(result) => result.into(),
             Err(_) => CheckOutcome::Unknown("the self-test process died".into()),
         }
     }
 
     /// Kills an abandoned test process, and records it as stuck if it does not exit.
-    fn end(&self, mut child: Child) {
+    fn kill_child(&self, mut child: Child) {
         let _ = child.kill();
-        let killed = Instant::now();
-        while killed.elapsed() < KILL_TIMEOUT {
+        let killed_at = Instant::now();
+        while killed_at.elapsed() < KILL_TIMEOUT {
             if !matches!(child.try_wait(), Ok(None)) {
                 return;
             }
@@ -112,7 +116,7 @@ impl DeviceChecker {
         self.stuck.lock().unwrap_or_else(PoisonError::into_inner).push(child);
     }
 
-    fn start(&self, uuid: &str) -> std::io::Result<Child> {
+    fn spawn_child(&self, uuid: &str) -> std::io::Result<Child> {
         let mut command = Command::new(&self.exe);
         command.arg(self.verb).args(&self.library).env("CUDA_VISIBLE_DEVICES", uuid);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).spawn()
@@ -120,15 +124,16 @@ impl DeviceChecker {
 }
 
 /// Returns whether a test has timed out, not counting the time it spent waiting for a CPU.
-fn has_test_timed_out(took: Duration, child: &Child) -> bool {
-    took >= CHECK_TIMEOUT && took >= CHECK_TIMEOUT + cpu_wait_time(child)
+fn has_test_timed_out(elapsed: Duration, child: &Child) -> bool {
+    elapsed >= CHECK_TIMEOUT && elapsed >= CHECK_TIMEOUT + cpu_wait_time(child)
 }
 
 /// Returns how long a process has been runnable without running.
 fn cpu_wait_time(child: &Child) -> Duration {
     // The second field, in nanoseconds. Kernels without scheduler statistics do not have this file.
-    let told = std::fs::read_to_string(format!("/proc/{}/schedstat", child.id())).ok();
-    let waited_ns: Option<u64> = told.and_then(|text| text.split_whitespace().nth(1)?.parse().ok());
+    let schedstat = std::fs::read_to_string(format!("/proc/{}/schedstat", child.id())).ok();
+    let waited_ns: Option<u64> =
+        schedstat.and_then(|text| text.split_whitespace().nth(1)?.parse().ok());
     Duration::from_nanos(waited_ns.unwrap_or(0))
 }
 
@@ -144,28 +149,33 @@ pub(crate) enum CheckOutcome {
     /// The test could not be run.
     Unknown(String),
     /// The test was cancelled because a worker was assigned the device.
-    Unwanted,
+    Cancelled,
 }
 
 impl CheckOutcome {
-    fn bad(sign: Symptom, detail: String) -> Self {
-        Self::Done { copied: None, sign: Some((sign, detail)) }
+    fn with_symptom(symptom: Symptom, detail: String) -> Self {
+        Self::Done { copied: None, sign: Some((symptom, detail)) }
     }
 }
 
 impl From<SelfTestResult> for CheckOutcome {
-    fn from(found: SelfTestResult) -> Self {
-        match found {
-            SelfTestResult::Right { copied_per_second: copied } => {
-                let slow = || (Symptom::SlowCopies, format!("{} a second", ByteSize(copied)));
-                Self::Done { copied: Some(copied), sign: (copied < SLOW).then(slow) }
+    fn from(result: SelfTestResult) -> Self {
+        match result {
+            SelfTestResult::Passed { copied_per_second: copy_rate } => {
+                let slow = || (Symptom::SlowCopies, format!("{} a second", ByteSize(copy_rate)));
+                Self::Done {
+                    copied: Some(copy_rate),
+                    sign: (copy_rate < SLOW_COPY_RATE).then(slow),
+                }
             }
-            SelfTestResult::Wrong { what } => Self::bad(Symptom::WrongResults, what),
-            SelfTestResult::Failed { why } => Self::bad(Symptom::CheckFails, why),
-            SelfTestResult::NoCuda { why } => Self::bad(Symptom::NoCuda, why),
-            SelfTestResult::CudaNotReady { why } => Self::bad(Symptom::CudaNotReady, why),
+            SelfTestResult::Wrong { detail } => Self::with_symptom(Symptom::WrongResults, detail),
+            SelfTestResult::Failed { reason } => Self::with_symptom(Symptom::CheckFails, reason),
+            SelfTestResult::NoCuda { reason } => Self::with_symptom(Symptom::NoCuda, reason),
+            SelfTestResult::CudaNotReady { reason } => {
+                Self::with_symptom(Symptom::CudaNotReady, reason)
+            }
             SelfTestResult::CudaStarted => Self::Done { copied: None, sign: None },
-            SelfTestResult::Unchecked { why } => Self::Unknown(why),
+            SelfTestResult::Unchecked { reason } => Self::Unknown(reason),
         }
     }
 }

@@ -9,11 +9,11 @@ use std::path::Path;
 use libloading::Library;
 
 /// Threads per block.
-const BLOCK: c_uint = 256;
+const THREADS_PER_BLOCK: c_uint = 256;
 
 /// PTX source with one entry point, `sums`. Each thread writes one word to the output buffer; see
 /// [`crate::self_test`].
-const PROGRAM: &CStr = c"
+const KERNEL_PTX: &CStr = c"
 .version 6.0
 .target sm_50
 .address_size 64
@@ -56,9 +56,9 @@ macro_rules! functions {
     ($($name:ident = $symbol:literal: fn($($argument:ty),*);)*) => {
         /// The library functions in use.
         #[derive(Debug)]
-        struct Functions { $($name: unsafe extern "C" fn($($argument),*) -> c_int,)* }
+        struct CudaFunctions { $($name: unsafe extern "C" fn($($argument),*) -> c_int,)* }
 
-        impl Functions {
+        impl CudaFunctions {
             fn load(library: &'static Library) -> Result<Self, libloading::Error> {
                 $(
                     // SAFETY: the signature matches the declaration of this function in `cuda.h`,
@@ -76,7 +76,7 @@ functions! {
     init = "cuInit": fn(c_uint);
     device = "cuDeviceGet": fn(*mut c_int, c_int);
     context = "cuDevicePrimaryCtxRetain": fn(*mut *mut c_void, c_int);
-    enter = "cuCtxSetCurrent": fn(*mut c_void);
+    set_current_context = "cuCtxSetCurrent": fn(*mut c_void);
     allocate = "cuMemAlloc_v2": fn(*mut u64, usize);
     allocate_host = "cuMemAllocHost_v2": fn(*mut *mut c_void, usize);
     upload = "cuMemcpyHtoD_v2": fn(u64, *const c_void, usize);
@@ -90,9 +90,9 @@ functions! {
 
 /// A CUDA call failed, because the driver rejected it or the device has a fault.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}: {name} ({code})")]
+#[error("{operation}: {name} ({code})")]
 pub(crate) struct CudaError {
-    what: &'static str,
+    operation: &'static str,
     /// The error code, as defined in `cuda.h`.
     pub(crate) code: i32,
     name: String,
@@ -101,7 +101,7 @@ pub(crate) struct CudaError {
 /// The loaded CUDA library, operating on the first visible device.
 #[derive(Debug)]
 pub(crate) struct Cuda {
-    functions: Functions,
+    functions: CudaFunctions,
 }
 
 /// An allocation in device memory.
@@ -126,35 +126,39 @@ impl Cuda {
         let path = library.unwrap_or(Path::new("libcuda.so.1"));
         // SAFETY: the driver library may be loaded from any thread at any time.
         let library = Box::leak(Box::new(unsafe { Library::new(path) }?));
-        Ok(Self { functions: Functions::load(library)? })
+        Ok(Self { functions: CudaFunctions::load(library)? })
     }
 
     /// Initializes the driver.
-    pub(crate) fn start(&self) -> Result<(), CudaError> {
+    pub(crate) fn init(&self) -> Result<(), CudaError> {
         // SAFETY: 0 is the only valid value for the flags.
-        self.done("failed to initialize CUDA", unsafe { (self.functions.init)(0) })
+        self.check_status("failed to initialize CUDA", unsafe { (self.functions.init)(0) })
     }
 
     /// Makes the primary context of the first visible device current.
-    pub(crate) fn begin(&self) -> Result<(), CudaError> {
+    pub(crate) fn activate_context(&self) -> Result<(), CudaError> {
         let (mut device, mut context) = (0, std::ptr::null_mut());
         // SAFETY: the call writes one integer through a valid pointer.
-        let found = unsafe { (self.functions.device)(&mut device, 0) };
-        self.done("failed to get the device", found)?;
+        let status = unsafe { (self.functions.device)(&mut device, 0) };
+        self.check_status("failed to get the device", status)?;
+
         // SAFETY: the call writes one context handle through a valid pointer, and `device` came
         // from the driver.
-        let made = unsafe { (self.functions.context)(&mut context, device) };
-        self.done("failed to create a CUDA context", made)?;
+        let status = unsafe { (self.functions.context)(&mut context, device) };
+        self.check_status("failed to create a CUDA context", status)?;
+
         // SAFETY: the context was just retained and is never released.
-        self.done("failed to activate the CUDA context", unsafe { (self.functions.enter)(context) })
+        self.check_status("failed to activate the CUDA context", unsafe {
+            (self.functions.set_current_context)(context)
+        })
     }
 
     /// Allocates device memory. `bytes` must be a multiple of 1 KiB.
     pub(crate) fn allocate(&self, bytes: usize) -> Result<DeviceBuffer, CudaError> {
         let mut address = 0;
         // SAFETY: the call writes one address through a valid pointer.
-        let made = unsafe { (self.functions.allocate)(&mut address, bytes) };
-        self.done("failed to allocate device memory", made)?;
+        let status = unsafe { (self.functions.allocate)(&mut address, bytes) };
+        self.check_status("failed to allocate device memory", status)?;
         Ok(DeviceBuffer { address, bytes })
     }
 
@@ -162,8 +166,9 @@ impl Cuda {
     pub(crate) fn allocate_host(&self, bytes: usize) -> Result<&'static mut [u8], CudaError> {
         let mut address = std::ptr::null_mut();
         // SAFETY: the call writes one address through a valid pointer.
-        let made = unsafe { (self.functions.allocate_host)(&mut address, bytes) };
-        self.done("failed to allocate host memory", made)?;
+        let status = unsafe { (self.functions.allocate_host)(&mut address, bytes) };
+        self.check_status("failed to allocate host memory", status)?;
+
         let address = address.cast::<u8>();
         // SAFETY: the driver allocated `bytes` bytes for our exclusive use. They are initialized
         // before being read and are never freed.
@@ -174,56 +179,64 @@ impl Cuda {
     }
 
     /// Copies to the device and waits for the copy to finish.
-    pub(crate) fn upload(&self, from: &[u8], to: &DeviceBuffer) -> Result<(), CudaError> {
-        let bytes = from.len().min(to.bytes);
+    pub(crate) fn upload(&self, source: &[u8], target: &DeviceBuffer) -> Result<(), CudaError> {
+        let bytes = source.len().min(target.bytes);
         // SAFETY: both buffers hold at least `bytes` bytes.
-        let copied = unsafe { (self.functions.upload)(to.address, from.as_ptr().cast(), bytes) };
-        self.done("failed to copy to the device", copied)?;
+        let status =
+            unsafe { (self.functions.upload)(target.address, source.as_ptr().cast(), bytes) };
+        self.check_status("failed to copy to the device", status)?;
         self.wait("failed to copy to the device")
     }
 
     /// Copies from the device.
-    pub(crate) fn download(&self, from: &DeviceBuffer, to: &mut [u8]) -> Result<(), CudaError> {
-        let bytes = to.len().min(from.bytes);
+    pub(crate) fn download(
+        &self,
+        source: &DeviceBuffer,
+        target: &mut [u8],
+    ) -> Result<(), CudaError> {
+        let bytes = target.len().min(source.bytes);
         // SAFETY: both buffers hold at least `bytes` bytes, and the call returns only after the
         // copy has finished.
-        let copied =
-            unsafe { (self.functions.download)(to.as_mut_ptr().cast(), from.address, bytes) };
-        self.done("failed to copy from the device", copied)
+        let status =
+            unsafe { (self.functions.download)(target.as_mut_ptr().cast(), source.address, bytes) };
+        self.check_status("failed to copy from the device", status)
     }
 
     /// Loads the self-test kernel.
-    pub(crate) fn sums(&self) -> Result<SelfTestKernel, CudaError> {
+    pub(crate) fn load_kernel(&self) -> Result<SelfTestKernel, CudaError> {
         let (mut module, mut entry) = (std::ptr::null_mut(), std::ptr::null_mut());
-        // SAFETY: `PROGRAM` is NUL-terminated, and the module handle is written through a valid
+        // SAFETY: `KERNEL_PTX` is NUL-terminated, and the module handle is written through a valid
         // pointer.
-        let loaded = unsafe { (self.functions.load)(&mut module, PROGRAM.as_ptr().cast()) };
-        self.done("failed to load the test kernel", loaded)?;
+        let status = unsafe { (self.functions.load)(&mut module, KERNEL_PTX.as_ptr().cast()) };
+        self.check_status("failed to load the test kernel", status)?;
+
         // SAFETY: the module was just loaded and is never unloaded, and the name is NUL-terminated.
-        let found = unsafe { (self.functions.entry)(&mut entry, module, c"sums".as_ptr()) };
-        self.done("failed to load the test kernel", found)?;
+        let status = unsafe { (self.functions.entry)(&mut entry, module, c"sums".as_ptr()) };
+        self.check_status("failed to load the test kernel", status)?;
         Ok(SelfTestKernel { entry })
     }
 
-    /// Launches the kernel to fill `into`, and waits for it to finish.
+    /// Launches the kernel to fill `output`, and waits for it to finish.
     pub(crate) fn run(
         &self,
-        sums: &SelfTestKernel,
-        into: &DeviceBuffer,
+        kernel: &SelfTestKernel,
+        output: &DeviceBuffer,
         rounds: u32,
     ) -> Result<(), CudaError> {
-        let blocks = c_uint::try_from(into.bytes / 4 / BLOCK as usize).unwrap_or(c_uint::MAX);
-        let (mut address, mut rounds) = (into.address, rounds);
+        let blocks =
+            c_uint::try_from(output.bytes / 4 / THREADS_PER_BLOCK as usize).unwrap_or(c_uint::MAX);
+        let (mut address, mut rounds) = (output.address, rounds);
         let mut arguments = [(&raw mut address).cast(), (&raw mut rounds).cast::<c_void>()];
+
         // SAFETY: the two arguments match the kernel's parameter types and are read before the call
         // returns. Each thread writes one word, and the buffer has space for all of them.
-        let launched = unsafe {
+        let status = unsafe {
             (self.functions.launch)(
-                sums.entry,
+                kernel.entry,
                 blocks,
                 1,
                 1,
-                BLOCK,
+                THREADS_PER_BLOCK,
                 1,
                 1,
                 0,
@@ -232,19 +245,20 @@ impl Cuda {
                 std::ptr::null_mut(),
             )
         };
-        self.done("computing", launched)?;
+        self.check_status("computing", status)?;
         self.wait("computing")
     }
 
-    fn wait(&self, what: &'static str) -> Result<(), CudaError> {
+    fn wait(&self, operation: &'static str) -> Result<(), CudaError> {
         // SAFETY: the call takes no arguments.
-        self.done(what, unsafe { (self.functions.wait)() })
+        self.check_status(operation, unsafe { (self.functions.wait)() })
     }
 
-    fn done(&self, what: &'static str, code: c_int) -> Result<(), CudaError> {
+    fn check_status(&self, operation: &'static str, code: c_int) -> Result<(), CudaError> {
         if code == 0 {
             return Ok(());
         }
+
         let mut name = std::ptr::null();
         // SAFETY: the call writes either null or the address of a static NUL-terminated string
         // through a valid pointer.
@@ -253,6 +267,6 @@ impl Cuda {
             (!name.is_null()).then(|| CStr::from_ptr(name))
         };
         let name = name.map_or("unknown error".into(), CStr::to_string_lossy).into_owned();
-        Err(CudaError { what, code, name })
+        Err(CudaError { operation, code, name })
     }
 }

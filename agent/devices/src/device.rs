@@ -38,8 +38,10 @@ pub struct DeviceInfo {
     #[serde(default)]
     pub topology: BTreeMap<u32, String>,
     /// For a MIG instance, the UUID of its parent device.
+    #[serde(rename = "slice_of")]
     pub slice_of: Option<String>,
     /// Whether the device is in MIG mode, in which case its instances are offered instead.
+    #[serde(rename = "divided")]
     pub divided: bool,
     /// The device files that a process must open to use this device, besides those common to all
     /// devices. Empty if the driver does not report them.
@@ -68,7 +70,7 @@ impl DeviceInfo {
     }
 
     /// Returns the UUID of the physical device, which is the parent's for a MIG instance.
-    pub(crate) fn hardware(&self) -> &str {
+    pub(crate) fn physical_uuid(&self) -> &str {
         self.slice_of.as_deref().unwrap_or(&self.uuid)
     }
 }
@@ -125,6 +127,7 @@ pub struct DeviceSample {
     /// Memory clock in MHz.
     pub memory_clock_mhz: Option<u32>,
     /// Why the clocks are throttled, as text. Empty if they are not.
+    #[serde(rename = "slowed")]
     pub slowed: Option<String>,
     /// A running total of the bytes sent to the host, which is too low if more than 4 GiB pass
     /// between two samples. `pcie_received` counts the other direction.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::helper::{HelperMessage, VERB};
 use crate::kernel_log::{KernelLog, LoggedXid};
-use crate::monitor::MonitorEvent;
+use crate::monitor_event::MonitorEvent;
 
 /// A driver that takes longer than this to respond is considered hung.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,11 +32,11 @@ pub(crate) struct DriverClient {
     inbox: Sender<MonitorEvent>,
     helper: Option<HelperProcess>,
     /// Number of helpers started so far, which also identifies the current one.
-    started: u32,
+    helpers_started: u32,
     /// Number of consecutive helper exits without a response in between.
-    failed: u32,
-    again_at: Instant,
-    ended: Vec<Child>,
+    consecutive_failures: u32,
+    restart_at: Instant,
+    killed_helpers: Vec<Child>,
     /// The kernel log, where the driver reports errors even while no helper is listening.
     log: Option<KernelLog>,
 }
@@ -44,8 +44,8 @@ pub(crate) struct DriverClient {
 #[derive(Debug)]
 struct HelperProcess {
     child: Child,
-    ask: ChildStdin,
-    answered: bool,
+    stdin: ChildStdin,
+    has_responded: bool,
 }
 
 impl DriverClient {
@@ -61,97 +61,103 @@ impl DriverClient {
             library,
             inbox,
             helper: None,
-            started: 0,
-            failed: 0,
-            again_at: Instant::now(),
-            ended: Vec::new(),
+            helpers_started: 0,
+            consecutive_failures: 0,
+            restart_at: Instant::now(),
+            killed_helpers: Vec::new(),
             log,
         }
     }
 
     /// Returns the errors that the kernel has logged since the last call.
-    pub(crate) fn logged(&mut self) -> Vec<LoggedXid> {
-        self.log.as_mut().map(KernelLog::news).unwrap_or_default()
+    pub(crate) fn read_kernel_errors(&mut self) -> Vec<LoggedXid> {
+        self.log.as_mut().map(KernelLog::read_new_errors).unwrap_or_default()
     }
 
     /// Requests a poll of all devices and returns the deadline for the response. Returns `None` if
     /// no helper is available.
-    pub(crate) fn ask(&mut self) -> Option<Instant> {
-        self.ended.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+    pub(crate) fn request_poll(&mut self) -> Option<Instant> {
+        self.killed_helpers.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
         if self.helper.is_none() {
-            self.start();
+            self.start_helper();
         }
+
         let helper = self.helper.as_mut()?;
-        if helper.ask.write_all(b"\n").is_err() {
-            self.drop_helper();
+        if helper.stdin.write_all(b"\n").is_err() {
+            self.kill_helper();
             return None;
         }
-        let within = if helper.answered { RESPONSE_TIMEOUT } else { FIRST_RESPONSE_TIMEOUT };
-        Some(Instant::now() + within)
+
+        let timeout = if helper.has_responded { RESPONSE_TIMEOUT } else { FIRST_RESPONSE_TIMEOUT };
+        Some(Instant::now() + timeout)
     }
 
     /// Returns the earliest time at which the next helper may start.
-    pub(crate) fn again_at(&self) -> Instant {
-        self.again_at
+    pub(crate) fn restart_at(&self) -> Instant {
+        self.restart_at
     }
 
-    /// Returns whether `number` identifies the current helper rather than an earlier one.
-    pub(crate) fn is_current_helper(&self, number: u32) -> bool {
-        self.helper.is_some() && number == self.started
+    /// Returns whether `helper_id` identifies the current helper rather than an earlier one.
+    pub(crate) fn is_current_helper(&self, helper_id: u32) -> bool {
+        self.helper.is_some() && helper_id == self.helpers_started
     }
 
     /// Records that the helper responded, which resets the backoff.
-    pub(crate) fn answered(&mut self) {
-        self.failed = 0;
+    pub(crate) fn record_response(&mut self) {
+        self.consecutive_failures = 0;
         if let Some(helper) = &mut self.helper {
-            helper.answered = true;
+            helper.has_responded = true;
         }
     }
 
     /// Kills the helper and schedules a restart with exponential backoff.
-    pub(crate) fn drop_helper(&mut self) {
-        let wait = RESTART_DELAY * (1 << self.failed.min(6));
-        self.failed += 1;
-        self.again_at = Instant::now() + wait.min(RESTART_DELAY_MAX);
+    pub(crate) fn kill_helper(&mut self) {
+        let delay = RESTART_DELAY * (1 << self.consecutive_failures.min(6));
+        self.consecutive_failures += 1;
+        self.restart_at = Instant::now() + delay.min(RESTART_DELAY_MAX);
+
         if let Some(HelperProcess { mut child, .. }) = self.helper.take() {
             // The helper may already have exited.
             let _ = child.kill();
-            self.ended.push(child);
+            self.killed_helpers.push(child);
         }
     }
 
-    fn start(&mut self) {
-        if Instant::now() < self.again_at || self.ended.len() >= STUCK_MAX {
+    fn start_helper(&mut self) {
+        if Instant::now() < self.restart_at || self.killed_helpers.len() >= STUCK_MAX {
             return;
         }
         if self.library.is_none() && !may_have_driver() {
-            return self.drop_helper();
+            return self.kill_helper();
         }
+
         let mut command = Command::new(&self.exe);
         command.arg(VERB).args(&self.library).stdin(Stdio::piped()).stdout(Stdio::piped());
         // Shield the helper from the terminal's Ctrl-C: the agent still reports on devices while it
         // closes its session.
         command.process_group(0);
-        let (mut child, ask, said) = match command.spawn() {
+        let (mut child, stdin, stdout) = match command.spawn() {
             Ok(mut child) => match (child.stdin.take(), child.stdout.take()) {
-                (Some(ask), Some(said)) => (child, ask, said),
+                (Some(stdin), Some(stdout)) => (child, stdin, stdout),
                 _ => return,
             },
             Err(error) => {
                 tracing::warn!(%error, "failed to start GPU driver helper");
-                return self.drop_helper();
+                return self.kill_helper();
             }
         };
-        self.started += 1;
-        let (number, inbox) = (self.started, self.inbox.clone());
-        let listen = std::thread::Builder::new().name("devices-heard".into());
-        let listening = listen
-            .spawn(move || hear(number, File::from(std::os::fd::OwnedFd::from(said)), &inbox));
-        if let Err(error) = listening {
+
+        self.helpers_started += 1;
+        let (helper_id, inbox) = (self.helpers_started, self.inbox.clone());
+        let reader = std::thread::Builder::new().name("devices-heard".into());
+        let spawned = reader.spawn(move || {
+            forward_messages(helper_id, File::from(std::os::fd::OwnedFd::from(stdout)), &inbox)
+        });
+        if let Err(error) = spawned {
             tracing::warn!(%error, "failed to start reader thread for GPU driver helper");
             let _ = child.kill();
         }
-        self.helper = Some(HelperProcess { child, ask, answered: false });
+        self.helper = Some(HelperProcess { child, stdin, has_responded: false });
     }
 }
 
@@ -175,16 +181,16 @@ fn may_have_driver() -> bool {
     };
     // `/dev/dxg` is the GPU device under WSL.
     ["/dev/nvidiactl", "/dev/dxg"].iter().any(|path| Path::new(path).exists())
-        || std::fs::read_dir("/sys/bus/pci/devices").is_ok_and(|mut all| all.any(is_nvidia))
+        || std::fs::read_dir("/sys/bus/pci/devices").is_ok_and(|mut entries| entries.any(is_nvidia))
 }
 
 /// Forwards a helper's messages to `inbox` until the helper exits.
-fn hear(number: u32, said: File, inbox: &Sender<MonitorEvent>) {
-    for line in BufReader::new(said).lines() {
+fn forward_messages(helper_id: u32, stdout: File, inbox: &Sender<MonitorEvent>) {
+    for line in BufReader::new(stdout).lines() {
         let Ok(line) = line else { break };
         match serde_json::from_str::<HelperMessage>(&line) {
-            Ok(said) => {
-                if inbox.send(MonitorEvent::Said(number, said)).is_err() {
+            Ok(message) => {
+                if inbox.send(MonitorEvent::HelperMessage(helper_id, message)).is_err() {
                     return;
                 }
             }
@@ -192,5 +198,5 @@ fn hear(number: u32, said: File, inbox: &Sender<MonitorEvent>) {
         }
     }
     // The receiver is gone once the devices are closed.
-    let _ = inbox.send(MonitorEvent::Over(number));
+    let _ = inbox.send(MonitorEvent::HelperExited(helper_id));
 }

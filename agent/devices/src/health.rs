@@ -14,15 +14,16 @@ pub use crate::health_rules::{
 };
 
 /// How long a momentary symptom stays active after it was last seen.
-const REMEMBERED_MS: u64 = 60 * 60 * 1_000;
+const MOMENTARY_SYMPTOM_MS: u64 = 60 * 60 * 1_000;
 /// How long a device stays cordoned after its symptom disappears, so that a flapping symptom is not
 /// reported each time.
-const STEADY_MS: u64 = 30_000;
+const CLEAR_DELAY_MS: u64 = 30_000;
 
 /// The hardware symptoms observed on one device.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct HealthRecord {
-    signs: Vec<RecordedSymptom>,
+    #[serde(rename = "signs")]
+    symptoms: Vec<RecordedSymptom>,
     /// The last value of the energy counter, which restarts when the driver is reloaded.
     energy_joules: Option<f64>,
     /// Number of errors reported by the driver since this process started, by XID.
@@ -32,12 +33,13 @@ pub struct HealthRecord {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct RecordedSymptom {
+    #[serde(rename = "sign")]
     sign: Symptom,
     /// When the symptom last occurred or changed. Work that started later is not affected by it.
     at: TimestampMs,
     /// When the symptom was last seen.
-    #[serde(default)]
-    seen: TimestampMs,
+    #[serde(default, rename = "seen")]
+    last_seen: TimestampMs,
     /// The driver's description, if any.
     detail: String,
 }
@@ -57,90 +59,104 @@ pub struct HealthVerdict {
 impl HealthRecord {
     /// Records a symptom. An XID is an event and counts as new each time. Any other symptom is a
     /// state and counts as new only when its detail changes.
-    pub fn note(&mut self, sign: Symptom, at: TimestampMs, detail: &str) {
-        if let Symptom::Xid(number) = sign {
+    pub fn note(&mut self, symptom: Symptom, at: TimestampMs, detail: &str) {
+        if let Symptom::Xid(number) = symptom {
             *self.xids.entry(number).or_default() += 1;
         }
-        let Some(noted) = self.signs.iter_mut().find(|noted| noted.sign == sign) else {
-            return self.signs.push(RecordedSymptom {
-                sign,
+
+        let Some(recorded) = self.symptoms.iter_mut().find(|recorded| recorded.sign == symptom)
+        else {
+            return self.symptoms.push(RecordedSymptom {
+                sign: symptom,
                 at,
-                seen: at,
+                last_seen: at,
                 detail: detail.to_owned(),
             });
         };
-        noted.seen = at;
-        if matches!(sign, Symptom::Xid(_)) || noted.detail != detail {
-            (noted.at, noted.detail) = (at, detail.to_owned());
+
+        recorded.last_seen = at;
+        if matches!(symptom, Symptom::Xid(_)) || recorded.detail != detail {
+            (recorded.at, recorded.detail) = (at, detail.to_owned());
         }
     }
 
     /// Updates the record from a sample, adding the symptoms that it shows and clearing those that
     /// have ended.
     pub fn read(&mut self, sample: &DeviceSample) {
-        let shown = signs(sample);
-        let stays = |noted: &RecordedSymptom| match noted.sign.rule().until {
+        let current = symptoms_in(sample);
+        let is_still_active = |recorded: &RecordedSymptom| match recorded.sign.rule().until {
             ClearCondition::Gone => {
-                let is_withheld = noted.sign.rule().action > HealthAction::Warn;
-                shown.iter().any(|(sign, _)| *sign == noted.sign)
-                    || (is_withheld && sample.at.since(noted.seen).0 < STEADY_MS)
+                let is_withheld = recorded.sign.rule().action > HealthAction::Warn;
+                current.iter().any(|(symptom, _)| *symptom == recorded.sign)
+                    || (is_withheld && sample.at.since(recorded.last_seen).0 < CLEAR_DELAY_MS)
             }
-            ClearCondition::Hour => sample.at.since(noted.seen).0 < REMEMBERED_MS,
+            ClearCondition::Hour => sample.at.since(recorded.last_seen).0 < MOMENTARY_SYMPTOM_MS,
             ClearCondition::Checked | ClearCondition::CudaStarts | ClearCondition::Reset => true,
         };
-        self.signs.retain(stays);
+        self.symptoms.retain(is_still_active);
+
         if sample.recovery_action == Some(0) {
             self.clear(&[Symptom::ResetRequired, Symptom::RebootRequired]);
         }
+
         if let Some(joules) = sample.energy_joules {
-            if self.energy_joules.is_some_and(|before| joules < before) {
+            if self.energy_joules.is_some_and(|previous| joules < previous) {
                 // Without persistence mode, the counter also restarts whenever the last process
                 // closes the device. That repairs nothing, and wrong results are the one symptom
                 // that would return unnoticed.
                 let is_uncertain = sample.persistence_mode == Some(false);
-                self.signs.retain(|noted| {
-                    !noted.stays_until_reset()
-                        || (is_uncertain && noted.sign == Symptom::WrongResults)
+                self.symptoms.retain(|recorded| {
+                    !recorded.stays_until_reset()
+                        || (is_uncertain && recorded.sign == Symptom::WrongResults)
                 });
             }
             self.energy_joules = Some(joules);
         }
-        for (sign, detail) in shown {
-            self.note(sign, sample.at, &detail);
+
+        for (symptom, detail) in current {
+            self.note(symptom, sample.at, &detail);
         }
     }
 
     /// Records a passed self-test, clearing the symptoms that were waiting for one.
-    pub(crate) fn passed(&mut self) {
-        self.signs.retain(|noted| {
-            !matches!(noted.sign.rule().until, ClearCondition::Checked | ClearCondition::CudaStarts)
+    pub(crate) fn record_passed_check(&mut self) {
+        self.symptoms.retain(|recorded| {
+            !matches!(
+                recorded.sign.rule().until,
+                ClearCondition::Checked | ClearCondition::CudaStarts
+            )
         });
     }
 
     /// Forgets the given symptoms.
-    pub(crate) fn clear(&mut self, signs: &[Symptom]) {
-        self.signs.retain(|noted| !signs.contains(&noted.sign));
+    pub(crate) fn clear(&mut self, symptoms: &[Symptom]) {
+        self.symptoms.retain(|recorded| !symptoms.contains(&recorded.sign));
     }
 
     /// Returns whether a passing self-test would make the device available again.
     pub(crate) fn awaits_check(&self) -> bool {
-        let withheld =
-            || self.signs.iter().filter(|noted| noted.sign.rule().action > HealthAction::Warn);
+        let withheld = || {
+            self.symptoms.iter().filter(|recorded| recorded.sign.rule().action > HealthAction::Warn)
+        };
         withheld().next().is_some()
-            && withheld().all(|noted| noted.sign.rule().until == ClearCondition::Checked)
+            && withheld().all(|recorded| recorded.sign.rule().until == ClearCondition::Checked)
     }
 
     /// Returns the verdict for the most severe symptom, or `None` if the device is healthy.
     pub fn verdict(&self) -> Option<HealthVerdict> {
-        let grave = |noted: &&RecordedSymptom| (noted.sign.rule().action, noted.sign.rule().asks());
-        let gravest = self.signs.iter().max_by_key(grave)?;
-        let rule = gravest.sign.rule();
+        let severity = |recorded: &&RecordedSymptom| {
+            (recorded.sign.rule().action, recorded.sign.rule().has_remedy())
+        };
+        let most_severe = self.symptoms.iter().max_by_key(severity)?;
+
+        let rule = most_severe.sign.rule();
         let remedy =
             if rule.remedy.is_empty() { String::new() } else { format!("; {}", rule.remedy) };
         Some(HealthVerdict {
             action: rule.action,
-            reason: format!("{}{remedy}", gravest.words()),
-            sign: (rule.action == HealthAction::Warn && rule.asks()).then(|| gravest.name()),
+            reason: format!("{}{remedy}", most_severe.description()),
+            sign: (rule.action == HealthAction::Warn && rule.has_remedy())
+                .then(|| most_severe.name()),
         })
     }
 
@@ -150,38 +166,44 @@ impl HealthRecord {
     }
 
     /// Returns the impact on a workload that has held the device from `since`, with a description
-    /// of the symptom. `in_part` means that the workload holds a MIG instance and may share the
-    /// physical device.
-    pub fn work(&self, since: TimestampMs, in_part: bool) -> Option<(WorkloadImpact, String)> {
-        let said = |noted: &RecordedSymptom| match noted.sign {
+    /// of the symptom. `is_mig_instance` means that the workload holds a MIG instance and may share
+    /// the physical device.
+    pub fn work(
+        &self,
+        since: TimestampMs,
+        is_mig_instance: bool,
+    ) -> Option<(WorkloadImpact, String)> {
+        let impact_of = |recorded: &RecordedSymptom| match recorded.sign {
             // MIG-capable devices contain this error: it terminates only the affected process, and
             // XID 95 is raised if others may be affected.
-            Symptom::Xid(48) if in_part => WorkloadImpact::Excused,
-            sign => sign.rule().work,
+            Symptom::Xid(48) if is_mig_instance => WorkloadImpact::Excused,
+            symptom => symptom.rule().work,
         };
-        let seen = self.signs.iter().filter(|noted| noted.at >= since);
-        let (work, gravest) =
-            seen.map(|noted| (said(noted), noted)).max_by_key(|(work, _)| *work)?;
-        (work != WorkloadImpact::Untouched).then(|| (work, gravest.words()))
+
+        let recent = self.symptoms.iter().filter(|recorded| recorded.at >= since);
+        let (impact, most_severe) = recent
+            .map(|recorded| (impact_of(recorded), recorded))
+            .max_by_key(|(impact, _)| *impact)?;
+        (impact != WorkloadImpact::Untouched).then(|| (impact, most_severe.description()))
     }
 
-    /// Returns whether `sign` occurred or changed at or after `since`.
-    pub(crate) fn is_new_since(&self, sign: Symptom, since: TimestampMs) -> bool {
-        self.signs.iter().any(|noted| noted.sign == sign && noted.at >= since)
+    /// Returns whether `symptom` occurred or changed at or after `since`.
+    pub(crate) fn is_new_since(&self, symptom: Symptom, since: TimestampMs) -> bool {
+        self.symptoms.iter().any(|recorded| recorded.sign == symptom && recorded.at >= since)
     }
 
     /// Returns the most recent active XID, or 0 if there is none.
     pub(crate) fn last_xid(&self) -> u64 {
-        let errors = self.signs.iter().filter_map(|noted| match noted.sign {
-            Symptom::Xid(number) => Some((noted.at, number)),
+        let errors = self.symptoms.iter().filter_map(|recorded| match recorded.sign {
+            Symptom::Xid(number) => Some((recorded.at, number)),
             _ => None,
         });
         errors.max().map_or(0, |(_, number)| number)
     }
 
     /// Returns the active symptoms.
-    pub(crate) fn signs(&self) -> Vec<Symptom> {
-        self.signs.iter().map(|noted| noted.sign).collect()
+    pub(crate) fn symptoms(&self) -> Vec<Symptom> {
+        self.symptoms.iter().map(|recorded| recorded.sign).collect()
     }
 }
 
@@ -191,14 +213,14 @@ impl RecordedSymptom {
     }
 
     fn name(&self) -> String {
-        let means = self.sign.rule().means;
+        let summary = self.sign.rule().means;
         match self.sign {
-            Symptom::Xid(number) => format!("XID {number}: {means}"),
-            _ => means.to_owned(),
+            Symptom::Xid(number) => format!("XID {number}: {summary}"),
+            _ => summary.to_owned(),
         }
     }
 
-    fn words(&self) -> String {
+    fn description(&self) -> String {
         match self.detail.as_str() {
             "" => self.name(),
             detail => format!("{}: {detail}", self.name()),
@@ -207,28 +229,30 @@ impl RecordedSymptom {
 }
 
 /// Returns the symptoms that a sample shows, each with the driver's description.
-fn signs(sample: &DeviceSample) -> Vec<(Symptom, String)> {
-    let mut shown = Vec::new();
-    let mut note = |sign, detail: &str| shown.push((sign, detail.to_owned()));
+fn symptoms_in(sample: &DeviceSample) -> Vec<(Symptom, String)> {
+    let mut current = Vec::new();
+    let mut add = |symptom, detail: &str| current.push((symptom, detail.to_owned()));
+
     if let Some(fault) = &sample.fault {
-        note(Symptom::Fault, fault);
+        add(Symptom::Fault, fault);
     }
-    if let Some((sign, detail)) = sample.recovery_action.and_then(Symptom::of_recovery_action) {
-        note(sign, &detail);
+    if let Some((symptom, detail)) = sample.recovery_action.and_then(Symptom::from_recovery_action)
+    {
+        add(symptom, &detail);
     }
     if sample.remap_pending == Some(true) {
-        note(Symptom::RemapPending, "");
+        add(Symptom::RemapPending, "");
     }
     if sample.remap_failed == Some(true) {
-        note(Symptom::RemapFailed, "");
+        add(Symptom::RemapFailed, "");
     }
     if let Some(count @ 1..) = sample.ecc_uncorrected {
-        note(Symptom::Uncorrected, &format!("{count} since the driver was loaded"));
+        add(Symptom::Uncorrected, &format!("{count} since the driver was loaded"));
     }
-    if let Some(slowed) = sample.slowed.as_deref().filter(|text| text.contains("hardware")) {
-        note(Symptom::Slowed, slowed);
+    if let Some(reasons) = sample.slowed.as_deref().filter(|text| text.contains("hardware")) {
+        add(Symptom::Slowed, reasons);
     }
-    shown
+    current
 }
 
 #[cfg(test)]
@@ -260,29 +284,30 @@ mod tests {
 
             record.read(&at(3_000));
             let is_brief = rule.until == ClearCondition::Gone && rule.action == HealthAction::Warn;
-            assert_eq!(record.signs().is_empty(), is_brief, "{}", rule.sign);
-            record.read(&at(2_000 + STEADY_MS));
+            assert_eq!(record.symptoms().is_empty(), is_brief, "{}", rule.sign);
+            record.read(&at(2_000 + CLEAR_DELAY_MS));
             assert_eq!(
-                record.signs().is_empty(),
+                record.symptoms().is_empty(),
                 rule.until == ClearCondition::Gone,
                 "{}",
                 rule.sign
             );
-            record.read(&at(2_000 + REMEMBERED_MS));
+            record.read(&at(2_000 + MOMENTARY_SYMPTOM_MS));
             let stays = !matches!(rule.until, ClearCondition::Gone | ClearCondition::Hour);
-            assert_eq!(record.signs().is_empty(), !stays, "{}", rule.sign);
+            assert_eq!(record.symptoms().is_empty(), !stays, "{}", rule.sign);
             let mut checked = record.clone();
-            checked.passed();
+            checked.record_passed_check();
             assert_eq!(
-                checked.signs().is_empty(),
+                checked.symptoms().is_empty(),
                 rule.until != ClearCondition::Reset,
                 "{}",
                 rule.sign
             );
-            let reset = DeviceSample { energy_joules: Some(1.0), ..at(3_000 + REMEMBERED_MS) };
+            let reset =
+                DeviceSample { energy_joules: Some(1.0), ..at(3_000 + MOMENTARY_SYMPTOM_MS) };
             record.read(&reset);
             let stays = rule.until == ClearCondition::CudaStarts;
-            assert_eq!(record.signs().is_empty(), !stays, "{}", rule.sign);
+            assert_eq!(record.symptoms().is_empty(), !stays, "{}", rule.sign);
         }
     }
 
@@ -335,23 +360,23 @@ mod tests {
     #[test]
     fn schedulable_device_shows_only_symptoms_needing_operator_attention() {
         let mut record = HealthRecord::default();
-        let sign = |record: &HealthRecord| record.verdict().expect("a sign").sign;
+        let symptom = |record: &HealthRecord| record.verdict().expect("a sign").sign;
         for programs in [13, 45, 77_777] {
             record.note(Symptom::Xid(programs), TimestampMs(1), "");
-            assert_eq!(sign(&record), None, "{programs}");
+            assert_eq!(symptom(&record), None, "{programs}");
         }
         record.note(Symptom::Slowed, TimestampMs(1), "hardware: too hot");
         record.note(Symptom::Xid(31), TimestampMs(2), "");
         let words = "clocks throttled by hardware";
-        assert_eq!(sign(&record).as_deref(), Some(words), "without what changes");
+        assert_eq!(symptom(&record).as_deref(), Some(words), "without what changes");
         assert!(record.verdict().expect("a sign").reason.contains("too hot"));
         record.note(Symptom::Xid(79), TimestampMs(2), "");
-        assert_eq!(sign(&record), None, "it is withheld, which says more");
+        assert_eq!(symptom(&record), None, "it is withheld, which says more");
     }
 
     #[test]
     fn device_samples_yield_symptoms_and_absent_fields_yield_none() {
-        assert_eq!(signs(&at(1)), []);
+        assert_eq!(symptoms_in(&at(1)), []);
         let sick = DeviceSample {
             remap_pending: Some(true),
             remap_failed: Some(true),
@@ -360,7 +385,8 @@ mod tests {
             fault: Some("GPU is lost".into()),
             ..at(1)
         };
-        let shown: Vec<Symptom> = signs(&sick).into_iter().map(|(sign, _)| sign).collect();
+        let shown: Vec<Symptom> =
+            symptoms_in(&sick).into_iter().map(|(symptom, _)| symptom).collect();
         let all = [
             Symptom::Fault,
             Symptom::RemapPending,
@@ -375,6 +401,6 @@ mod tests {
             remap_pending: Some(false),
             ..at(1)
         };
-        assert_eq!(signs(&well), []);
+        assert_eq!(symptoms_in(&well), []);
     }
 }

@@ -135,41 +135,58 @@ const RESET: &str = "reset the GPU when idle: stop the agent, run `nvidia-smi -r
 const REBOOT: &str = "reboot the host; if the error recurs, replace the device";
 const REPLACE: &str = "replace the device";
 
+/// What a symptom does to the device and to its workload, and what clears it.
+type SymptomPolicy = (HealthAction, WorkloadImpact, ClearCondition);
+
 /// Builds the rule for an XID.
 const fn xid(
     number: u64,
-    means: &'static str,
-    (action, work, until): (HealthAction, WorkloadImpact, ClearCondition),
+    summary: &'static str,
+    policy: SymptomPolicy,
     remedy: &'static str,
     source: RuleSource,
 ) -> HealthRule {
-    HealthRule { sign: Symptom::Xid(number), means, action, work, until, remedy, source }
+    let (action, impact, cleared_by) = policy;
+    HealthRule {
+        sign: Symptom::Xid(number),
+        means: summary,
+        action,
+        work: impact,
+        until: cleared_by,
+        remedy,
+        source,
+    }
 }
 
 /// Policy for application errors, which leave the device healthy.
-const PROGRAMS: (HealthAction, WorkloadImpact, ClearCondition) =
+const APPLICATION_ERROR: SymptomPolicy =
     (HealthAction::Warn, WorkloadImpact::Own, ClearCondition::Hour);
 /// Policy for errors that make the device unusable until it is reset.
-const BROKEN: (HealthAction, WorkloadImpact, ClearCondition) =
+const BROKEN: SymptomPolicy =
     (HealthAction::Cordon, WorkloadImpact::Stopped, ClearCondition::Reset);
 /// Policy for errors that make the device unusable and require maintenance of the whole host.
-const FATAL: (HealthAction, WorkloadImpact, ClearCondition) =
-    (HealthAction::Drain, WorkloadImpact::Stopped, ClearCondition::Reset);
+const FATAL: SymptomPolicy = (HealthAction::Drain, WorkloadImpact::Stopped, ClearCondition::Reset);
 /// Policy for errors that need a reset, but that running work may survive.
-const DEGRADED: (HealthAction, WorkloadImpact, ClearCondition) =
+const DEGRADED: SymptomPolicy =
     (HealthAction::Cordon, WorkloadImpact::Excused, ClearCondition::Reset);
-/// Policy for errors whose number alone does not show a fault. Another symptom does if there is one.
-const NOTICE: (HealthAction, WorkloadImpact, ClearCondition) =
-    (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Hour);
+/// Policy for errors whose number alone does not show a fault. Another symptom does if there is
+/// one.
+const NOTICE: SymptomPolicy = (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Hour);
 
 /// All health rules. An XID without a rule causes a warning for one hour.
 ///
 /// Every rule that excuses or stops a workload also withholds the device. The workload is therefore
 /// never retried on it before the symptom clears, even if there is no other device.
 pub const RULES: &[HealthRule] = &[
-    xid(13, "kernel exception, such as an out-of-bounds access", PROGRAMS, "", RuleSource::Plugin),
-    xid(31, "illegal memory access by a kernel", PROGRAMS, "", RuleSource::Plugin),
-    xid(43, "kernels stopped by an application error", PROGRAMS, "", RuleSource::Plugin),
+    xid(
+        13,
+        "kernel exception, such as an out-of-bounds access",
+        APPLICATION_ERROR,
+        "",
+        RuleSource::Plugin,
+    ),
+    xid(31, "illegal memory access by a kernel", APPLICATION_ERROR, "", RuleSource::Plugin),
+    xid(43, "kernels stopped by an application error", APPLICATION_ERROR, "", RuleSource::Plugin),
     xid(
         45,
         "kernels aborted, for example after a kill",
@@ -178,8 +195,8 @@ pub const RULES: &[HealthRule] = &[
         RuleSource::Plugin,
     ),
     xid(46, "the device stopped working", BROKEN, RESET, RuleSource::Catalogue),
-    // The host must be empty for the reset. `HealthRecord::work` decides separately which workloads
-    // were affected.
+    // The host must be empty for the reset. `HealthRecord::workload_impact` decides separately
+    // which workloads were affected.
     xid(48, "uncorrectable memory error", FATAL, RESET, RuleSource::Guidelines),
     xid(62, "power management halted", BROKEN, RESET, RuleSource::Catalogue),
     xid(
@@ -196,7 +213,7 @@ pub const RULES: &[HealthRule] = &[
         REPLACE,
         RuleSource::Catalogue,
     ),
-    xid(68, "video decoder error", PROGRAMS, "", RuleSource::Plugin),
+    xid(68, "video decoder error", APPLICATION_ERROR, "", RuleSource::Plugin),
     xid(
         74,
         "an NVLink to another device failed",
@@ -226,7 +243,7 @@ pub const RULES: &[HealthRule] = &[
         REBOOT,
         RuleSource::Catalogue,
     ),
-    xid(109, "context switch timeout", PROGRAMS, "", RuleSource::Plugin),
+    xid(109, "context switch timeout", APPLICATION_ERROR, "", RuleSource::Plugin),
     xid(110, "security fault", BROKEN, RESET, RuleSource::Catalogue),
     xid(
         119,
@@ -435,27 +452,29 @@ static UNLISTED: HealthRule = xid(
 
 impl HealthRule {
     /// Returns whether the rule has a specific remedy for an operator to apply.
-    pub(crate) fn asks(&self) -> bool {
+    pub(crate) fn has_remedy(&self) -> bool {
         !self.remedy.is_empty() && self.sign != UNLISTED.sign
     }
 }
 
 impl Symptom {
     /// Returns whether the symptom comes from an NVSwitch, and so concerns every GPU of the host.
-    pub(crate) fn is_of_switch(self) -> bool {
+    pub(crate) fn is_switch_error(self) -> bool {
         matches!(self, Self::SwitchError | Self::SwitchPortFailed | Self::SwitchFailed)
     }
 
     /// Returns the symptom for a recovery action of the driver (`nvmlDeviceGpuRecoveryAction_t`),
     /// with its details. Returns `None` if no action is needed.
-    pub(crate) fn of_recovery_action(action: u64) -> Option<(Self, String)> {
+    pub(crate) fn from_recovery_action(action: u64) -> Option<(Self, String)> {
         Some(match action {
             0 => return None,
             1 => (Self::ResetRequired, String::new()),
             2 => (Self::RebootRequired, String::new()),
             3 => (Self::ResetRequired, "peer-to-peer traffic must end first".into()),
             4 => (Self::ResetRequired, "it runs at reduced capacity".into()),
-            other => (Self::ResetRequired, format!("recovery action {other}; see `nvidia-smi -q`")),
+            unknown => {
+                (Self::ResetRequired, format!("recovery action {unknown}; see `nvidia-smi -q`"))
+            }
         })
     }
 

@@ -5,7 +5,6 @@
 //! and exits when its stdin is closed.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::io::{BufRead as _, Write as _};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,9 +18,9 @@ use nvml_wrapper::enums::event::XidError;
 use nvml_wrapper::error::NvmlError;
 use serde::{Deserialize, Serialize};
 
-use crate::devices::now;
+use crate::clock::now;
 use crate::nvml::{self, NvmlReader};
-use crate::{DeviceInfo, DeviceSample, self_test};
+use crate::{DeviceInfo, DeviceSample};
 
 /// The first command-line argument, which selects helper mode.
 pub(crate) const VERB: &str = "__devices";
@@ -37,86 +36,86 @@ pub(crate) enum HelperMessage {
     Xid { uuid: String, number: u64 },
     /// The driver has lost a device.
     Lost { uuid: String },
-    /// No driver is available, and the helper exits. `library` is set if the library itself could
-    /// not be loaded.
-    Gone { why: String, library: bool },
-}
-
-/// Runs the driver helper or a self-test and exits if the command line selects one. Otherwise
-/// returns.
-///
-/// Call this at the start of `main`, along with the dispatch for the agent's other subprocesses.
-pub fn dispatch() {
-    let mut args = std::env::args_os().skip(1);
-    let verb = args.next();
-    let mut library = || args.next().map(PathBuf::from);
-    match verb.as_deref().and_then(OsStr::to_str) {
-        Some(VERB) => serve(library()),
-        Some(self_test::VERB) => self_test::serve(library().as_deref(), false),
-        Some(self_test::PROBE_VERB) => self_test::serve(library().as_deref(), true),
-        _ => return,
-    }
-    std::process::exit(0);
+    /// No driver is available, and the helper exits.
+    #[serde(rename = "Gone")]
+    NoDriver {
+        #[serde(rename = "why")]
+        reason: String,
+        /// Whether the library itself could not be loaded.
+        #[serde(rename = "library")]
+        is_library_error: bool,
+    },
 }
 
 /// Kills this process with SIGKILL, the only reliable way to exit while other threads are inside
 /// the driver.
-pub(crate) fn die() {
+pub(crate) fn kill_self() {
     let _ = kill(getpid(), Signal::SIGKILL);
 }
 
-fn serve(library: Option<PathBuf>) {
-    let (ask, asked) = mpsc::channel();
+/// Responds to poll requests until stdin is closed or the driver is gone.
+pub(crate) fn serve(library: Option<PathBuf>) {
+    let (request_sender, requests) = mpsc::channel();
     // Read stdin on a separate thread, so that EOF is noticed even while the driver hangs.
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines() {
-            if line.is_err() || ask.send(()).is_err() {
+            if line.is_err() || request_sender.send(()).is_err() {
                 break;
             }
         }
-        die();
+        kill_self();
     });
+
     let nvml = match nvml::open(library.as_deref()) {
         Ok(nvml) => nvml,
         Err(error) => {
-            let library =
+            let is_library_error =
                 matches!(error, NvmlError::LibloadingError(_) | NvmlError::FailedToLoadSymbol(_));
-            return say(&HelperMessage::Gone { why: error.to_string(), library });
+            return send_message(&HelperMessage::NoDriver {
+                reason: error.to_string(),
+                is_library_error,
+            });
         }
     };
+
     let mut reader = NvmlReader::new(nvml);
     // For each device UUID, whether its event listener is still running.
-    let mut heard: BTreeMap<String, Arc<AtomicBool>> = BTreeMap::new();
-    for () in asked {
-        let devices = match reader.look(now()) {
+    let mut listeners: BTreeMap<String, Arc<AtomicBool>> = BTreeMap::new();
+    for () in requests {
+        let devices = match reader.poll(now()) {
             Ok(devices) => devices,
             Err(error) => {
-                return say(&HelperMessage::Gone { why: error.to_string(), library: false });
+                return send_message(&HelperMessage::NoDriver {
+                    reason: error.to_string(),
+                    is_library_error: false,
+                });
             }
         };
-        heard.retain(|uuid, listens| {
-            let is_found = devices.iter().any(|(info, _)| info.uuid == *uuid);
+
+        listeners.retain(|uuid, is_listening| {
+            let is_present = devices.iter().any(|(info, _)| info.uuid == *uuid);
             // Stop the listener of a device that has disappeared. The device must be registered
             // again when it returns.
-            listens.fetch_and(is_found, Ordering::Relaxed) && is_found
+            is_listening.fetch_and(is_present, Ordering::Relaxed) && is_present
         });
+
         // Register listeners before reporting the devices, so that no event on a known device is
         // missed.
         for (info, _) in devices.iter().filter(|(info, _)| info.slice_of.is_none()) {
-            if !heard.contains_key(&info.uuid)
-                && let Some(listens) = listen(nvml, info)
+            if !listeners.contains_key(&info.uuid)
+                && let Some(is_listening) = start_listener(nvml, info)
             {
-                heard.insert(info.uuid.clone(), listens);
+                listeners.insert(info.uuid.clone(), is_listening);
             }
         }
-        say(&HelperMessage::Devices(devices));
+        send_message(&HelperMessage::Devices(devices));
     }
 }
 
 /// Writes one message line. Write errors are ignored: they mean that the parent has exited, which
 /// also ends this process.
-fn say(said: &HelperMessage) {
-    let Ok(mut line) = serde_json::to_vec(said) else { return };
+fn send_message(message: &HelperMessage) {
+    let Ok(mut line) = serde_json::to_vec(message) else { return };
     line.push(b'\n');
     let _ = std::io::stdout().lock().write_all(&line);
 }
@@ -126,31 +125,35 @@ fn say(said: &HelperMessage) {
 ///
 /// Returns a flag that stays set while the listener runs and that either side may clear. Returns
 /// `None` if registration should be retried.
-fn listen(nvml: &'static Nvml, info: &DeviceInfo) -> Option<Arc<AtomicBool>> {
+fn start_listener(nvml: &'static Nvml, info: &DeviceInfo) -> Option<Arc<AtomicBool>> {
     let register = || {
-        let set = nvml.create_event_set()?;
+        let event_set = nvml.create_event_set()?;
         let device = nvml.device_by_index(info.index)?;
-        device.register_events(EventTypes::CRITICAL_XID_ERROR, set).map_err(|refused| refused.error)
+        device
+            .register_events(EventTypes::CRITICAL_XID_ERROR, event_set)
+            .map_err(|failure| failure.error)
     };
-    let listens = Arc::new(AtomicBool::new(true));
-    let set = match register() {
-        Ok(set) => set,
+    let is_listening = Arc::new(AtomicBool::new(true));
+    let event_set = match register() {
+        Ok(event_set) => event_set,
         // Old devices do not support events.
-        Err(NvmlError::NotSupported) => return Some(listens),
+        Err(NvmlError::NotSupported) => return Some(is_listening),
         Err(_) => return None,
     };
-    let (uuid, goes_on) = (info.uuid.clone(), listens.clone());
+
+    let uuid = info.uuid.clone();
+    let keep_listening = is_listening.clone();
     std::thread::spawn(move || {
-        while goes_on.load(Ordering::Relaxed) {
-            match set.wait(EVENT_TIMEOUT_MS) {
+        while keep_listening.load(Ordering::Relaxed) {
+            match event_set.wait(EVENT_TIMEOUT_MS) {
                 Ok(event) => {
                     if let Some(XidError::Value(number)) = event.event_data {
-                        say(&HelperMessage::Xid { uuid: uuid.clone(), number });
+                        send_message(&HelperMessage::Xid { uuid: uuid.clone(), number });
                     }
                 }
                 Err(NvmlError::Timeout) => {}
                 Err(NvmlError::GpuLost) => {
-                    say(&HelperMessage::Lost { uuid });
+                    send_message(&HelperMessage::Lost { uuid });
                     break;
                 }
                 // This happens after a reset, for example. The next poll registers the device
@@ -158,7 +161,7 @@ fn listen(nvml: &'static Nvml, info: &DeviceInfo) -> Option<Arc<AtomicBool>> {
                 Err(_) => break,
             }
         }
-        goes_on.store(false, Ordering::Relaxed);
+        keep_listening.store(false, Ordering::Relaxed);
     });
-    Some(listens)
+    Some(is_listening)
 }

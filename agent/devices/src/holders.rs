@@ -39,7 +39,7 @@ pub(crate) struct DeviceHolders {
 
 impl DeviceHolders {
     /// Returns the holders of a device.
-    pub(crate) fn of(&self, uuid: &str) -> &[DeviceHolder] {
+    pub(crate) fn on_device(&self, uuid: &str) -> &[DeviceHolder] {
         self.holders.get(uuid).map_or(&[], Vec::as_slice)
     }
 
@@ -62,16 +62,17 @@ impl DeviceHolders {
     /// replaces an earlier one.
     pub(crate) fn hold(&mut self, uuid: &str, holder: DeviceHolder) {
         let holders = self.holders.entry(uuid.to_owned()).or_default();
-        if holders.iter().all(|other| other.worker != holder.worker) {
-            holders.retain(|other| other.share.is_some() || holder.share.is_some());
+        if holders.iter().all(|existing| existing.worker != holder.worker) {
+            holders.retain(|existing| existing.share.is_some() || holder.share.is_some());
             holders.push(holder);
         }
     }
 
-    /// Removes the holders of a device that `is_gone` selects.
-    pub(crate) fn release(&mut self, uuid: &str, is_gone: impl Fn(&WorkerKey) -> bool) {
+    /// Removes the holders of a device that `should_release` selects.
+    pub(crate) fn release(&mut self, uuid: &str, should_release: impl Fn(&WorkerKey) -> bool) {
         let Some(holders) = self.holders.get_mut(uuid) else { return };
-        holders.retain(|holder| !is_gone(&holder.worker));
+        holders.retain(|holder| !should_release(&holder.worker));
+
         if holders.iter().all(|holder| holder.share.is_none()) {
             self.readings.remove(uuid);
         }
@@ -82,23 +83,25 @@ impl DeviceHolders {
 
     /// Adds a sample to the usage of the device's holders.
     pub(crate) fn add_sample(&mut self, info: &DeviceInfo, sample: &DeviceSample) {
-        let held = self.thousandths(&info.uuid);
+        let held_thousandths = self.thousandths(&info.uuid);
         for holder in self.holders.get_mut(&info.uuid).into_iter().flatten() {
             let Some(share) = holder.share else {
                 holder.usage.add(sample);
                 continue;
             };
-            let part = |whole: f64| whole * f64::from(share) / f64::from(WHOLE_GPU);
+
+            let prorate = |total: f64| total * f64::from(share) / f64::from(WHOLE_GPU);
             // A simulated device has no processes, so its memory is divided among the shares.
             if info.simulated {
-                let own =
-                    |all: ByteSize| ByteSize(all.0 * u64::from(share) / u64::from(held.max(1)));
-                holder.memory_used = sample.memory_used.map(own);
+                let prorate_memory = |total_memory: ByteSize| {
+                    ByteSize(total_memory.0 * u64::from(share) / u64::from(held_thousandths.max(1)))
+                };
+                holder.memory_used = sample.memory_used.map(prorate_memory);
             }
             holder.usage.add(&DeviceSample {
                 memory_used: holder.memory_used,
-                energy_joules: sample.energy_joules.map(part),
-                power_watts: sample.power_watts.map(part),
+                energy_joules: sample.energy_joules.map(prorate),
+                power_watts: sample.power_watts.map(prorate),
                 ..sample.clone()
             });
         }
@@ -106,7 +109,7 @@ impl DeviceHolders {
 
     /// Returns how many thousandths of a device are held.
     pub(crate) fn thousandths(&self, uuid: &str) -> u32 {
-        self.of(uuid).iter().map(|holder| holder.share.unwrap_or(WHOLE_GPU)).sum()
+        self.on_device(uuid).iter().map(|holder| holder.share.unwrap_or(WHOLE_GPU)).sum()
     }
 
     /// Records a reading of a device, unless it is no longer shared.
@@ -156,7 +159,7 @@ mod tests {
         assert!(holders.reading("GPU-1").is_some());
         holders.release("GPU-1", |worker| *worker == key("b"));
         holders.record("GPU-1", SharedDeviceReading::default());
-        assert!(holders.of("GPU-1").is_empty() && holders.reading("GPU-1").is_none());
+        assert!(holders.on_device("GPU-1").is_empty() && holders.reading("GPU-1").is_none());
     }
 
     #[test]
@@ -175,7 +178,8 @@ mod tests {
         let memory_used = BTreeMap::from([(key("b"), ByteSize(20))]);
         holders.record("GPU-1", SharedDeviceReading { memory_used, ..Default::default() });
         let usage = |at: usize| {
-            let own = BTreeMap::from([("GPU-1".into(), holders.of("GPU-1")[at].usage.clone())]);
+            let own =
+                BTreeMap::from([("GPU-1".into(), holders.on_device("GPU-1")[at].usage.clone())]);
             let sum = WorkerDeviceUsage(own).sums().remove(0);
             (sum.energy_joules, sum.memory_peak)
         };

@@ -13,7 +13,7 @@ use nix::fcntl::OFlag;
 use runyard_types::TimestampMs;
 
 use crate::DeviceInfo;
-use crate::devices::now;
+use crate::clock::now;
 use crate::health::Symptom;
 use crate::pci::PciAddress;
 
@@ -38,9 +38,9 @@ pub(crate) struct LoggedXid {
 impl LoggedXid {
     /// Returns whether the error belongs to the device `info`. Errors of MIG instances belong to
     /// the parent device, and errors of an NVSwitch to every device.
-    pub(crate) fn is_of(&self, info: &DeviceInfo) -> bool {
+    pub(crate) fn concerns(&self, info: &DeviceInfo) -> bool {
         info.slice_of.is_none()
-            && (self.sign.is_of_switch()
+            && (self.sign.is_switch_error()
                 || info.pci.as_deref().and_then(PciAddress::parse) == Some(self.address))
     }
 }
@@ -69,20 +69,20 @@ impl KernelLog {
 
     /// Returns the errors logged since the last call. The first call returns all errors still in
     /// the log.
-    pub(crate) fn news(&mut self) -> Vec<LoggedXid> {
+    pub(crate) fn read_new_errors(&mut self) -> Vec<LoggedXid> {
         let after = std::mem::replace(&mut self.read_at, now());
-        let mut found = Vec::new();
+        let mut logged = Vec::new();
         loop {
             match self.lines.read_until(b'\n', &mut self.line) {
                 Ok(_) if self.line.ends_with(b"\n") => {
                     let line = String::from_utf8_lossy(&self.line);
-                    found.extend(errors(&line, after).into_iter().flatten());
+                    logged.extend(parse_errors(&line, after).into_iter().flatten());
                     self.line.clear();
                 }
                 // Unread lines were overwritten. Reading continues with the oldest remaining line.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
                 // No more lines for now.
-                _ => return found,
+                _ => return logged,
             }
         }
     }
@@ -91,25 +91,30 @@ impl KernelLog {
 /// Parses an XID or SXid line into the errors that it shows. Examples:
 /// `4,1234,5678901,-;NVRM: Xid (PCI:0000:3b:00): 79, pid=7, name=python, GPU has fallen off the bus.`
 /// `3,1235,5678902,-;nvidia-nvswitch0: SXid (PCI:0000:a9:00.0): 20034, Fatal, Link 30 LTSSM Fault Up`
-fn errors(line: &str, after: TimestampMs) -> Option<Vec<LoggedXid>> {
+fn parse_errors(line: &str, after: TimestampMs) -> Option<Vec<LoggedXid>> {
     let (head, text) = line.split_once(';')?;
-    let of_switch = || Some(text.strip_prefix("nvidia-")?.split_once(": SXid (")?.1);
-    let of_gpu = text.strip_prefix("NVRM: Xid (");
-    let (place, rest) = of_gpu.or_else(of_switch)?.split_once("): ")?;
+    let switch_error = || Some(text.strip_prefix("nvidia-")?.split_once(": SXid (")?.1);
+    let gpu_error = text.strip_prefix("NVRM: Xid (");
+    let (location, rest) = gpu_error.or_else(switch_error)?.split_once("): ")?;
     // A MIG instance may follow the address. Old drivers omit `PCI:`.
     let address =
-        PciAddress::parse(place.strip_prefix("PCI:").unwrap_or(place).split(' ').next()?)?;
-    let (number, message) = rest.split_at(rest.find(|after: char| !after.is_ascii_digit())?);
-    let (number, message) = (number.parse().ok()?, message.trim_start_matches(',').trim());
-    let signs = match of_gpu {
+        PciAddress::parse(location.strip_prefix("PCI:").unwrap_or(location).split(' ').next()?)?;
+
+    let (number, message) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
+    let number = number.parse().ok()?;
+    let message = message.trim_start_matches(',').trim();
+
+    let symptoms = match gpu_error {
         Some(_) => [Some((Symptom::Xid(number), String::new())), implied_by_xid(number, message)],
-        None => {
-            [switch_symptom(number, message).map(|sign| (sign, format!("SXid {number}"))), None]
-        }
+        None => [
+            switch_symptom(number, message).map(|symptom| (symptom, format!("SXid {number}"))),
+            None,
+        ],
     };
+
     let line = head.split(',').nth(1)?.parse().ok()?;
-    let error = |(sign, detail)| LoggedXid { line, address, sign, detail, after };
-    Some(signs.into_iter().flatten().map(error).collect())
+    let error = |(symptom, detail)| LoggedXid { line, address, sign: symptom, detail, after };
+    Some(symptoms.into_iter().flatten().map(error).collect())
 }
 
 /// Returns the symptom that an XID's message shows beyond its number, which is all that a driver
@@ -124,7 +129,7 @@ fn implied_by_xid(number: u64, message: &str) -> Option<(Symptom, String)> {
         // `GPU recovery action changed from 0x0 (None) to 0x2 (Node Reboot Required)`
         154 => {
             let action = message.rsplit_once(" to 0x")?.1.split(' ').next()?;
-            Symptom::of_recovery_action(u64::from_str_radix(action, 16).ok()?)
+            Symptom::from_recovery_action(u64::from_str_radix(action, 16).ok()?)
         }
         _ => None,
     }
@@ -152,21 +157,21 @@ pub struct DeviceErrorCount {
 }
 
 /// Counts the errors in the kernel log by device and kind.
-pub(crate) fn past(log: &mut KernelLog, devices: &[DeviceInfo]) -> Vec<DeviceErrorCount> {
-    let mut all: Vec<DeviceErrorCount> = Vec::new();
-    for error in log.news() {
-        let sign = error.sign;
-        let device = match devices.iter().find(|info| error.is_of(info)) {
-            _ if sign.is_of_switch() => format!("NVSwitch {}", error.address),
+pub(crate) fn count_errors(log: &mut KernelLog, devices: &[DeviceInfo]) -> Vec<DeviceErrorCount> {
+    let mut counts: Vec<DeviceErrorCount> = Vec::new();
+    for error in log.read_new_errors() {
+        let symptom = error.sign;
+        let device = match devices.iter().find(|info| error.concerns(info)) {
+            _ if symptom.is_switch_error() => format!("NVSwitch {}", error.address),
             Some(info) => format!("GPU {}", info.index),
             None => error.address.to_string(),
         };
-        match all.iter_mut().find(|past| past.device == device && past.sign == sign) {
-            Some(past) => past.times += 1,
-            None => all.push(DeviceErrorCount { device, sign, times: 1 }),
+        match counts.iter_mut().find(|count| count.device == device && count.sign == symptom) {
+            Some(count) => count.times += 1,
+            None => counts.push(DeviceErrorCount { device, sign: symptom, times: 1 }),
         }
     }
-    all
+    counts
 }
 
 #[cfg(test)]
@@ -189,8 +194,11 @@ mod tests {
              4,1237,9,-;NVRM: Xid (PCI:[7]): segfault\n4,1238,9,-;NVRM: Xi",
         );
         let mut log = KernelLog::open(&path).expect("opened");
-        let mut news = || -> Vec<(u64, String, Symptom)> {
-            log.news().iter().map(|one| (one.line, one.address.to_string(), one.sign)).collect()
+        let mut read_new_errors = || -> Vec<(u64, String, Symptom)> {
+            log.read_new_errors()
+                .iter()
+                .map(|one| (one.line, one.address.to_string(), one.sign))
+                .collect()
         };
         let error = |line, address: &str, xid| (line, address.to_owned(), Symptom::Xid(xid));
         let first = [
@@ -198,15 +206,15 @@ mod tests {
             error(1_235, "0000:af:00", 94),
             error(1_236, "0000:3b:00", 31),
         ];
-        assert_eq!(news(), first);
-        assert_eq!(news(), []);
+        assert_eq!(read_new_errors(), first);
+        assert_eq!(read_new_errors(), []);
         write("d (PCI:0000:3b:00): 48, pid=7, An uncorrectable double bit error\n");
-        assert_eq!(news(), [error(1_238, "0000:3b:00", 48)]);
+        assert_eq!(read_new_errors(), [error(1_238, "0000:3b:00", 48)]);
 
         let known =
             DeviceInfo { index: 3, pci: Some("00000000:3B:00.0".into()), ..DeviceInfo::default() };
         let mut log = KernelLog::open(&path).expect("opened");
-        let past = past(&mut log, &[known]);
+        let past = count_errors(&mut log, &[known]);
         let told = past.iter().map(|past| (past.device.as_str(), past.sign, past.times));
         let xid = Symptom::Xid;
         let all = [

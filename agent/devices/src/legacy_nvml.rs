@@ -19,17 +19,17 @@ pub(crate) struct MemoryInfo {
 
 /// Returns the memory size and usage of a device or MIG instance.
 pub(crate) fn memory(nvml: &Nvml, device: &Device<'_>) -> Result<MemoryInfo, NvmlError> {
-    let told = device.memory_info();
-    let told = told.map(|memory| (memory.total, memory.used, Some(ByteSize(memory.reserved))));
-    let (total, used, reserved) = or_legacy_call(told, || {
+    let result = device.memory_info();
+    let result = result.map(|memory| (memory.total, memory.used, Some(ByteSize(memory.reserved))));
+    let (total, used, reserved) = or_legacy_call(result, || {
         let call = nvml_sym(nvml.lib().nvmlDeviceGetMemoryInfo.as_ref())?;
-        let mut told = MaybeUninit::zeroed();
+        let mut buffer = MaybeUninit::zeroed();
         // SAFETY: the handle belongs to this library and lives as long as `device`. The call writes
         // through a valid pointer to a struct of integers, for which all zeros is also a valid
         // value.
         let memory = unsafe {
-            nvml_try(call(device.handle(), told.as_mut_ptr()))?;
-            told.assume_init()
+            nvml_try(call(device.handle(), buffer.as_mut_ptr()))?;
+            buffer.assume_init()
         };
         Ok((memory.total, memory.used, None))
     })?;
@@ -46,13 +46,13 @@ pub(crate) fn graphics_processes(device: &Device<'_>) -> Result<Vec<ProcessInfo>
     or_legacy_call(device.running_graphics_processes(), || device.running_graphics_processes_v2())
 }
 
-/// Returns the first result, or that of `older` if the driver lacks the newer function.
+/// Returns the first result, or that of `legacy_call` if the driver lacks the newer function.
 fn or_legacy_call<T>(
-    told: Result<T, NvmlError>,
-    older: impl FnOnce() -> Result<T, NvmlError>,
+    result: Result<T, NvmlError>,
+    legacy_call: impl FnOnce() -> Result<T, NvmlError>,
 ) -> Result<T, NvmlError> {
-    match told {
-        Err(NvmlError::FailedToLoadSymbol(_) | NvmlError::FunctionNotFound) => older(),
-        told => told,
+    match result {
+        Err(NvmlError::FailedToLoadSymbol(_) | NvmlError::FunctionNotFound) => legacy_call(),
+        result => result,
     }
 }

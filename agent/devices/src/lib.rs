@@ -8,10 +8,12 @@
 //! simulated device is identified as such by its model, its UUID and a flag.
 
 mod check;
+mod clock;
 mod cuda;
 mod device;
 mod device_files;
 mod devices;
+mod dispatch;
 mod driver;
 pub mod health;
 mod health_rules;
@@ -20,6 +22,8 @@ mod holders;
 mod kernel_log;
 mod legacy_nvml;
 mod monitor;
+mod monitor_event;
+mod monitor_state;
 mod nvml;
 mod nvml_fields;
 mod occupancy;
@@ -37,7 +41,7 @@ pub use devices::{
     CUDA_LIB_VARIABLE, DeviceManager, DevicesConfig, DevicesError, FIRST_POLL_TIMEOUT,
     NVML_LIB_VARIABLE,
 };
-pub use helper::dispatch;
+pub use dispatch::dispatch;
 pub use holders::SharedDeviceReading;
 pub use kernel_log::DeviceErrorCount;
 pub use usage::{DeviceUse, WorkerDeviceUsage};

@@ -4,26 +4,15 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use crate::devices::{MonitorShared, now};
+use crate::clock::now;
 use crate::driver::DriverClient;
 use crate::helper::HelperMessage;
+use crate::monitor_event::MonitorEvent;
+use crate::monitor_state::MonitorShared;
 use crate::occupancy::{DeviceOccupants, OccupancyTracker};
 use crate::simulated::SimulatedDevices;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A message to the monitor thread.
-#[derive(Debug)]
-pub(crate) enum MonitorEvent {
-    /// Requests an immediate poll.
-    Look,
-    /// A message from the helper with the given number.
-    Said(u32, HelperMessage),
-    /// The helper with the given number has exited.
-    Over(u32),
-    /// The `DeviceManager` was dropped.
-    Stop,
-}
 
 /// The source of device data: the real driver or a simulation.
 #[derive(Debug)]
@@ -33,88 +22,100 @@ pub(crate) enum DeviceSource {
 }
 
 /// Runs the monitor loop until the `DeviceManager` is dropped.
-pub(crate) fn run(inner: &MonitorShared, mut source: DeviceSource, inbox: &Receiver<MonitorEvent>) {
-    let mut next = Instant::now();
+pub(crate) fn run(
+    shared: &MonitorShared,
+    mut source: DeviceSource,
+    inbox: &Receiver<MonitorEvent>,
+) {
+    let mut next_poll = Instant::now();
     // The response deadline of the poll in flight, if any.
-    let mut asked: Option<Instant> = None;
-    let mut users = OccupancyTracker::default();
+    let mut response_deadline: Option<Instant> = None;
+    let mut occupancy = OccupancyTracker::default();
+
     loop {
-        let wake = asked.unwrap_or(next);
-        let heard = inbox.recv_timeout(wake.saturating_duration_since(Instant::now()));
-        match (heard, &mut source) {
+        let wake_at = response_deadline.unwrap_or(next_poll);
+        let event = inbox.recv_timeout(wake_at.saturating_duration_since(Instant::now()));
+        match (event, &mut source) {
             (Ok(MonitorEvent::Stop) | Err(RecvTimeoutError::Disconnected), _) => return,
-            (Ok(MonitorEvent::Look), _) => next = Instant::now(),
-            (Ok(MonitorEvent::Said(number, said)), DeviceSource::Driver(driver))
-                if driver.is_current_helper(number) =>
+            (Ok(MonitorEvent::PollNow), _) => next_poll = Instant::now(),
+            (Ok(MonitorEvent::HelperMessage(helper_id, message)), DeviceSource::Driver(driver))
+                if driver.is_current_helper(helper_id) =>
             {
-                match said {
-                    HelperMessage::Devices(found) => {
-                        driver.answered();
-                        asked = None;
-                        let in_use = users.on(number, &found);
-                        inner.looked(|known| known.take(found, in_use, now()));
-                        inner.keep();
+                match message {
+                    HelperMessage::Devices(polled) => {
+                        driver.record_response();
+                        response_deadline = None;
+                        let occupants = occupancy.find_occupants(helper_id, &polled);
+                        shared
+                            .finish_poll(|registry| registry.apply_poll(polled, occupants, now()));
+                        shared.persist();
                     }
                     HelperMessage::Xid { uuid, number } => {
                         tracing::warn!(uuid, xid = number, "GPU driver reported an XID error");
-                        inner.told(|known| known.xid(&uuid, number, now()));
-                        inner.keep();
+                        shared.apply_event(|registry| registry.record_xid(&uuid, number, now()));
+                        shared.persist();
                     }
                     HelperMessage::Lost { uuid } => {
                         tracing::warn!(uuid, "GPU driver lost a device");
-                        inner.told(|known| known.lost(&uuid, now()));
-                        inner.keep();
+                        shared.apply_event(|registry| registry.record_lost(&uuid, now()));
+                        shared.persist();
                     }
-                    HelperMessage::Gone { why, library } => {
-                        driver.drop_helper();
-                        asked = None;
-                        inner.record_driver_missing(&why, library);
+                    HelperMessage::NoDriver { reason, is_library_error } => {
+                        driver.kill_helper();
+                        response_deadline = None;
+                        shared.record_driver_missing(&reason, is_library_error);
                     }
                 }
             }
-            (Ok(MonitorEvent::Over(number)), DeviceSource::Driver(driver))
-                if driver.is_current_helper(number) =>
+            (Ok(MonitorEvent::HelperExited(helper_id)), DeviceSource::Driver(driver))
+                if driver.is_current_helper(helper_id) =>
             {
-                driver.drop_helper();
-                asked = None;
-                inner.silent("the driver helper process died");
+                driver.kill_helper();
+                response_deadline = None;
+                shared.record_unresponsive("the driver helper process died");
             }
-            (Err(RecvTimeoutError::Timeout), DeviceSource::Driver(driver)) if asked.is_some() => {
-                driver.drop_helper();
-                asked = None;
-                inner.silent("the request timed out");
+            (Err(RecvTimeoutError::Timeout), DeviceSource::Driver(driver))
+                if response_deadline.is_some() =>
+            {
+                driver.kill_helper();
+                response_deadline = None;
+                shared.record_unresponsive("the request timed out");
             }
             // A stale message from an earlier helper, or the next poll is due.
             (
-                Ok(MonitorEvent::Said(..) | MonitorEvent::Over(_)) | Err(RecvTimeoutError::Timeout),
+                Ok(MonitorEvent::HelperMessage(..) | MonitorEvent::HelperExited(_))
+                | Err(RecvTimeoutError::Timeout),
                 _,
             ) => {}
         }
-        if asked.is_some() || Instant::now() < next {
+
+        if response_deadline.is_some() || Instant::now() < next_poll {
             continue;
         }
-        next = Instant::now() + POLL_INTERVAL;
-        inner.begin();
+
+        next_poll = Instant::now() + POLL_INTERVAL;
+        shared.begin_poll();
         match &mut source {
             DeviceSource::Simulated(devices) => {
-                inner.looked(|known| {
-                    let found = devices.look(now(), &known.holders);
-                    known.take(found, DeviceOccupants::new(), now());
+                shared.finish_poll(|registry| {
+                    let polled = devices.poll(now(), &registry.holders);
+                    registry.apply_poll(polled, DeviceOccupants::new(), now());
                 });
             }
             DeviceSource::Driver(driver) => {
                 // Read the log before polling, so that the poll shows whether a reset has since
                 // cleared these errors.
-                let logged = driver.logged();
-                if !logged.is_empty() {
-                    inner.told(|known| known.logged(&logged, now()));
-                    inner.keep();
+                let errors = driver.read_kernel_errors();
+                if !errors.is_empty() {
+                    shared.apply_event(|registry| registry.record_logged_errors(&errors, now()));
+                    shared.persist();
                 }
-                asked = driver.ask();
-                if asked.is_none() {
+
+                response_deadline = driver.request_poll();
+                if response_deadline.is_none() {
                     // Back off rather than poll a host without a driver every second.
-                    next = next.max(driver.again_at());
-                    inner.looked(|_| {});
+                    next_poll = next_poll.max(driver.restart_at());
+                    shared.finish_poll(|_| {});
                 }
             }
         }

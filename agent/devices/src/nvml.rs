@@ -32,7 +32,7 @@ const DESKTOP_PROCESS_MAX: ByteSize = ByteSize(512 << 20);
 #[derive(Debug, Clone, Copy)]
 struct NvlinkState {
     /// Number of active links.
-    up: Option<u32>,
+    active_links: Option<u32>,
     /// The sum of the links' own error counters, for devices that report no totals.
     errors: Option<u64>,
 }
@@ -44,10 +44,10 @@ pub(crate) struct NvmlReader {
     driver: Option<String>,
     cuda: Option<String>,
     /// Cached static properties and NVLink state, by UUID.
-    facts: BTreeMap<String, (DeviceInfo, NvlinkState)>,
+    properties: BTreeMap<String, (DeviceInfo, NvlinkState)>,
     /// The totals of PCIe bytes sent and received, by UUID.
     pcie: BTreeMap<String, [WrappingCounter; 2]>,
-    looks: u32,
+    poll_count: u32,
 }
 
 /// Loads NVML. The handle is leaked, because the helper process needs it for its whole lifetime.
@@ -69,9 +69,9 @@ impl NvmlReader {
             nvml,
             driver: nvml.sys_driver_version().ok(),
             cuda,
-            facts: BTreeMap::new(),
+            properties: BTreeMap::new(),
             pcie: BTreeMap::new(),
-            looks: 0,
+            poll_count: 0,
         }
     }
 
@@ -80,13 +80,14 @@ impl NvmlReader {
     ///
     /// # Errors
     /// Fails if the driver cannot count the devices, which means that the driver is gone.
-    pub(crate) fn look(
+    pub(crate) fn poll(
         &mut self,
         at: TimestampMs,
     ) -> Result<Vec<(DeviceInfo, DeviceSample)>, NvmlError> {
-        let is_time = self.looks.is_multiple_of(POLLS_PER_REFRESH);
-        self.looks = self.looks.wrapping_add(1);
-        let mut found = Vec::new();
+        let is_refresh_due = self.poll_count.is_multiple_of(POLLS_PER_REFRESH);
+        self.poll_count = self.poll_count.wrapping_add(1);
+
+        let mut polled = Vec::new();
         // Get new handles on every poll, because a device reset invalidates them.
         let count = self.nvml.device_count()?;
         for index in 0..count {
@@ -96,28 +97,32 @@ impl NvmlReader {
             let memory = legacy_nvml::memory(self.nvml, &device);
             let total = memory.as_ref().ok().map(|memory| memory.total);
             // Also skip a device that has fallen off the bus.
-            let Some(sample) = read(&device, uuid.clone(), memory, at) else { continue };
-            let (mut info, nvlinks) = match self.facts.get(&uuid) {
-                Some(known) if !is_time => known.clone(),
-                known => {
-                    let mut read = self.facts(&device, &uuid);
-                    read.0.topology =
-                        topology(self.nvml, &device, (0..count).filter(|one| *one != index));
+            let Some(sample) = read_sample(&device, uuid.clone(), memory, at) else { continue };
+
+            let (mut info, nvlinks) = match self.properties.get(&uuid) {
+                Some(cached) if !is_refresh_due => cached.clone(),
+                cached => {
+                    let (mut info, nvlinks) = self.read_properties(&device, &uuid);
+                    info.topology =
+                        topology(self.nvml, &device, (0..count).filter(|peer| *peer != index));
                     // Keep the previous memory size if the driver does not report it this time.
-                    read.0.memory = total.or(known.and_then(|(before, _)| before.memory));
-                    if read.0.memory.is_some() {
-                        self.facts.insert(uuid, read.clone());
+                    info.memory = total.or(cached.and_then(|(previous, _)| previous.memory));
+                    if info.memory.is_some() {
+                        self.properties.insert(uuid, (info.clone(), nvlinks));
                     }
-                    read
+                    (info, nvlinks)
                 }
             };
+
             info.index = index;
             // 1 means that MIG mode is enabled.
             info.divided = device.mig_mode().is_ok_and(|mode| mode.current == 1);
-            let slices = if info.divided { self.slices(&device, &info, at) } else { Vec::new() };
+            let mig_instances =
+                if info.divided { self.mig_instances(&device, &info, at) } else { Vec::new() };
+
             let [sent, received] = self.pcie.entry(info.uuid.clone()).or_default();
             let sample = DeviceSample {
-                nvlinks: nvlinks.up,
+                nvlinks: nvlinks.active_links,
                 nvlink_errors: sample.nvlink_errors.or(nvlinks.errors),
                 pcie_sent: sample.pcie_sent.map(|bytes| ByteSize(sent.advance(bytes.get()))),
                 pcie_received: sample
@@ -125,13 +130,13 @@ impl NvmlReader {
                     .map(|bytes| ByteSize(received.advance(bytes.get()))),
                 ..sample
             };
-            found.push((info, sample));
-            found.extend(slices);
+            polled.push((info, sample));
+            polled.extend(mig_instances);
         }
-        Ok(found)
+        Ok(polled)
     }
 
-    fn facts(&self, device: &Device<'_>, uuid: &str) -> (DeviceInfo, NvlinkState) {
+    fn read_properties(&self, device: &Device<'_>, uuid: &str) -> (DeviceInfo, NvlinkState) {
         let (nvlinks, peers) = nvlinks(device);
         let pci = device.pci_info().ok().map(|pci| pci.bus_id);
         let address = pci.as_deref().and_then(PciAddress::parse);
@@ -143,7 +148,7 @@ impl NvmlReader {
             compute_capability: device
                 .cuda_compute_capability()
                 .ok()
-                .map(|one| format!("{}.{}", one.major, one.minor)),
+                .map(|capability| format!("{}.{}", capability.major, capability.minor)),
             vbios: device.vbios_version().ok(),
             pci,
             numa_node: address.and_then(|address| address.numa_node(Path::new(pci::DEVICES))),
@@ -156,26 +161,28 @@ impl NvmlReader {
 
     /// Returns the instances of a device in MIG mode. Their telemetry is limited to memory and
     /// processes.
-    fn slices(
+    fn mig_instances(
         &self,
         parent: &Device<'_>,
-        whole: &DeviceInfo,
+        parent_info: &DeviceInfo,
         at: TimestampMs,
     ) -> Vec<(DeviceInfo, DeviceSample)> {
-        let numbers = device_files::numbers();
-        let slices = (0..parent.mig_device_count().unwrap_or(0)).filter_map(|index| {
-            let slice = parent.mig_device_by_index(index).ok()?;
-            let (uuid, memory) = (slice.uuid().ok()?, legacy_nvml::memory(self.nvml, &slice).ok()?);
+        let mig_minors = device_files::read_mig_minors();
+        let mig_instances = (0..parent.mig_device_count().unwrap_or(0)).filter_map(|index| {
+            let instance = parent.mig_device_by_index(index).ok()?;
+            let uuid = instance.uuid().ok()?;
+            let memory = legacy_nvml::memory(self.nvml, &instance).ok()?;
             let info = DeviceInfo {
                 uuid: uuid.clone(),
-                model: slice.name().unwrap_or_else(|_| whole.model.clone()),
+                model: instance.name().unwrap_or_else(|_| parent_info.model.clone()),
                 memory: Some(memory.total),
-                slice_of: Some(whole.uuid.clone()),
+                slice_of: Some(parent_info.uuid.clone()),
                 divided: false,
-                files: device_files::of_slice(self.nvml, parent, &slice, &numbers),
-                ..whole.clone()
+                files: device_files::mig_instance_files(self.nvml, parent, &instance, &mig_minors),
+                ..parent_info.clone()
             };
-            let (processes, memory_unowned) = processes(&slice, Some(memory.used));
+
+            let (processes, memory_unowned) = processes(&instance, Some(memory.used));
             let memory_used = Some(memory.used);
             let sample = DeviceSample {
                 uuid,
@@ -187,24 +194,27 @@ impl NvmlReader {
             };
             Some((info, sample))
         });
-        slices.collect()
+        mig_instances.collect()
     }
 }
 
 /// Returns the state of a device's NVLinks and the PCI addresses of their peers.
 fn nvlinks(device: &Device<'_>) -> (NvlinkState, Vec<String>) {
-    let (mut links, mut up, mut peers) = (0, None, BTreeSet::new());
+    let mut links = 0;
+    let mut active_links = None;
+    let mut peers = BTreeSet::new();
     for link in 0..NVLINKS_MAX {
         let link = device.link_wrapper_for(link);
         let Ok(active) = link.is_active() else { break };
         links += 1;
-        *up.get_or_insert(0) += u32::from(active);
+        *active_links.get_or_insert(0) += u32::from(active);
         if active && let Ok(pci) = link.remote_pci_info() {
             peers.insert(pci.bus_id);
         }
     }
-    let errors = up.and_then(|_| nvml_fields::link_errors(device, links));
-    (NvlinkState { up, errors }, peers.into_iter().collect())
+
+    let errors = active_links.and_then(|_| nvml_fields::link_errors(device, links));
+    (NvlinkState { active_links, errors }, peers.into_iter().collect())
 }
 
 /// Returns how `device` is connected to each of `others`, in the notation of `nvidia-smi topo`.
@@ -213,9 +223,9 @@ fn topology(
     device: &Device<'_>,
     others: impl Iterator<Item = u32>,
 ) -> BTreeMap<u32, String> {
-    let way = |index| {
+    let connection = |index| {
         let level = device.topology_common_ancestor(nvml.device_by_index(index).ok()?).ok()?;
-        let word = match level {
+        let notation = match level {
             // At most one PCIe switch, possibly on the board itself.
             TopologyLevel::Internal | TopologyLevel::Single => "PIX",
             TopologyLevel::Multiple => "PXB",
@@ -223,13 +233,13 @@ fn topology(
             TopologyLevel::Node => "NODE",
             TopologyLevel::System => "SYS",
         };
-        Some((index, word.to_owned()))
+        Some((index, notation.to_owned()))
     };
-    others.filter_map(way).collect()
+    others.filter_map(connection).collect()
 }
 
 /// Takes a telemetry sample. Returns `None` if the device is lost.
-fn read(
+fn read_sample(
     device: &Device<'_>,
     uuid: String,
     memory: Result<MemoryInfo, NvmlError>,
@@ -238,62 +248,65 @@ fn read(
     // Every working device reports its memory, so `Unknown` is a fault here. From other calls it
     // can mean anything.
     let mut fault = matches!(memory, Err(NvmlError::Unknown)).then_some(NvmlError::Unknown);
-    let memory = given(memory, &mut fault);
-    let utilization = given(device.utilization_rates(), &mut fault);
-    let celsius = given(device.temperature(TemperatureSensor::Gpu), &mut fault);
-    let milliwatts = given(device.power_usage(), &mut fault);
-    let millijoules = given(device.total_energy_consumption(), &mut fault);
-    let slowed = given(device.current_throttle_reasons(), &mut fault);
+    let memory = value_or_fault(memory, &mut fault);
+    let utilization = value_or_fault(device.utilization_rates(), &mut fault);
+    let celsius = value_or_fault(device.temperature(TemperatureSensor::Gpu), &mut fault);
+    let milliwatts = value_or_fault(device.power_usage(), &mut fault);
+    let millijoules = value_or_fault(device.total_energy_consumption(), &mut fault);
+    let throttle_reasons = value_or_fault(device.current_throttle_reasons(), &mut fault);
     if matches!(fault, Some(NvmlError::GpuLost)) {
         return None;
     }
-    let ecc = |kind, since| device.total_ecc_errors(kind, since).ok();
-    let part = |percent: u32| f64::from(percent) / 100.0;
-    let fields = NvmlFields::of(device);
-    let told = |field| fields.get(field);
-    let rows = |field| told(field).map(|rows| u32::try_from(rows).unwrap_or(u32::MAX));
-    let bad_rows = rows(field_id::NVML_FI_DEV_REMAPPED_UNC);
+
+    let ecc = |kind, counter| device.total_ecc_errors(kind, counter).ok();
+    let ratio = |percent: u32| f64::from(percent) / 100.0;
+    let fields = NvmlFields::read(device);
+    let field_value = |field| fields.get(field);
+    let rows = |field| field_value(field).map(|rows| u32::try_from(rows).unwrap_or(u32::MAX));
+    let uncorrected_rows = rows(field_id::NVML_FI_DEV_REMAPPED_UNC);
     let link_errors = [
         field_id::NVML_FI_DEV_NVLINK_CRC_FLIT_ERROR_COUNT_TOTAL,
         field_id::NVML_FI_DEV_NVLINK_REPLAY_ERROR_COUNT_TOTAL,
         field_id::NVML_FI_DEV_NVLINK_RECOVERY_ERROR_COUNT_TOTAL,
     ];
     let (processes, memory_unowned) = processes(device, memory.as_ref().map(|memory| memory.used));
+
     Some(DeviceSample {
         uuid,
         at,
-        utilization_ratio: utilization.as_ref().map(|rates| part(rates.gpu)),
-        memory_busy_ratio: utilization.map(|rates| part(rates.memory)),
-        encoder_ratio: device.encoder_utilization().ok().map(|used| part(used.utilization)),
-        decoder_ratio: device.decoder_utilization().ok().map(|used| part(used.utilization)),
+        utilization_ratio: utilization.as_ref().map(|rates| ratio(rates.gpu)),
+        memory_busy_ratio: utilization.map(|rates| ratio(rates.memory)),
+        encoder_ratio: device.encoder_utilization().ok().map(|used| ratio(used.utilization)),
+        decoder_ratio: device.decoder_utilization().ok().map(|used| ratio(used.utilization)),
         memory_used: memory.map(|memory| memory.used),
         memory_reserved: memory.and_then(|memory| memory.reserved),
         temperature_celsius: celsius.map(f64::from),
-        memory_celsius: told(field_id::NVML_FI_DEV_MEMORY_TEMP).map(|celsius| celsius as f64),
+        memory_celsius: field_value(field_id::NVML_FI_DEV_MEMORY_TEMP)
+            .map(|celsius| celsius as f64),
         power_watts: milliwatts.map(|mw| f64::from(mw) / 1_000.0),
         power_limit_watts: device.enforced_power_limit().ok().map(|mw| f64::from(mw) / 1_000.0),
         energy_joules: millijoules.map(|mj| mj as f64 / 1_000.0),
         sm_clock_mhz: device.clock_info(Clock::SM).ok(),
         memory_clock_mhz: device.clock_info(Clock::Memory).ok(),
-        slowed: slowed.map(in_words),
-        pcie_sent: told(field_id::NVML_FI_DEV_PCIE_COUNT_TX_BYTES).map(ByteSize),
-        pcie_received: told(field_id::NVML_FI_DEV_PCIE_COUNT_RX_BYTES).map(ByteSize),
-        pcie_replays: told(field_id::NVML_FI_DEV_PCIE_REPLAY_COUNTER),
+        slowed: throttle_reasons.map(describe_throttling),
+        pcie_sent: field_value(field_id::NVML_FI_DEV_PCIE_COUNT_TX_BYTES).map(ByteSize),
+        pcie_received: field_value(field_id::NVML_FI_DEV_PCIE_COUNT_RX_BYTES).map(ByteSize),
+        pcie_replays: field_value(field_id::NVML_FI_DEV_PCIE_REPLAY_COUNTER),
         nvlinks: None,
         nvlink_sent: fields.link_bytes(field_id::NVML_FI_DEV_NVLINK_THROUGHPUT_DATA_TX),
         nvlink_received: fields.link_bytes(field_id::NVML_FI_DEV_NVLINK_THROUGHPUT_DATA_RX),
-        nvlink_errors: link_errors.into_iter().filter_map(told).reduce(u64::saturating_add),
+        nvlink_errors: link_errors.into_iter().filter_map(field_value).reduce(u64::saturating_add),
         ecc_corrected: ecc(MemoryError::Corrected, EccCounter::Volatile),
         ecc_uncorrected: ecc(MemoryError::Uncorrected, EccCounter::Volatile),
         ecc_corrected_ever: ecc(MemoryError::Corrected, EccCounter::Aggregate),
         ecc_uncorrected_ever: ecc(MemoryError::Uncorrected, EccCounter::Aggregate),
         rows_remapped: rows(field_id::NVML_FI_DEV_REMAPPED_COR)
-            .zip(bad_rows)
-            .map(|(one, other)| one.saturating_add(other)),
-        rows_remapped_uncorrected: bad_rows,
-        remap_pending: told(field_id::NVML_FI_DEV_REMAPPED_PENDING).map(|value| value > 0),
-        remap_failed: told(field_id::NVML_FI_DEV_REMAPPED_FAILURE).map(|value| value > 0),
-        recovery_action: told(field_id::NVML_FI_DEV_GET_GPU_RECOVERY_ACTION),
+            .zip(uncorrected_rows)
+            .map(|(corrected, uncorrected)| corrected.saturating_add(uncorrected)),
+        rows_remapped_uncorrected: uncorrected_rows,
+        remap_pending: field_value(field_id::NVML_FI_DEV_REMAPPED_PENDING).map(|value| value > 0),
+        remap_failed: field_value(field_id::NVML_FI_DEV_REMAPPED_FAILURE).map(|value| value > 0),
+        recovery_action: field_value(field_id::NVML_FI_DEV_GET_GPU_RECOVERY_ACTION),
         persistence_mode: device.is_in_persistent_mode().ok(),
         // The registry fills in the XID fields from driver events.
         last_xid: None,
@@ -310,25 +323,32 @@ fn processes(
     device: &Device<'_>,
     used: Option<ByteSize>,
 ) -> (Option<Vec<DeviceProcess>>, Option<ByteSize>) {
-    let Ok(mut computing) = legacy_nvml::compute_processes(device) else { return (None, None) };
+    let Ok(mut compute) = legacy_nvml::compute_processes(device) else { return (None, None) };
     // Graphics processes, such as a desktop, do not make the device busy, but their memory counts
     // as attributed.
-    let mut drawing = legacy_nvml::graphics_processes(device).unwrap_or_default();
+    let mut graphics = legacy_nvml::graphics_processes(device).unwrap_or_default();
+
     // A process that does both, such as a training with a rendered simulation, appears in both
     // lists. Keep it in one.
-    computing.retain(|info| {
-        drawing.iter().all(|other| other.pid != info.pid)
-            || owned(info).is_none_or(|bytes| bytes >= DESKTOP_PROCESS_MAX)
+    compute.retain(|info| {
+        graphics.iter().all(|other| other.pid != info.pid)
+            || process_memory(info).is_none_or(|bytes| bytes >= DESKTOP_PROCESS_MAX)
     });
-    drawing.retain(|info| computing.iter().all(|other| other.pid != info.pid));
-    let process = |info: &ProcessInfo| DeviceProcess { pid: info.pid, memory_used: owned(info) };
-    let all: Vec<DeviceProcess> = computing.iter().map(process).collect();
-    let sum: Option<u64> =
-        computing.iter().chain(&drawing).map(|info| owned(info).map(ByteSize::get)).sum();
-    (Some(all), used.zip(sum).map(|(used, owned)| ByteSize(used.get().saturating_sub(owned))))
+    graphics.retain(|info| compute.iter().all(|other| other.pid != info.pid));
+
+    let process =
+        |info: &ProcessInfo| DeviceProcess { pid: info.pid, memory_used: process_memory(info) };
+    let processes: Vec<DeviceProcess> = compute.iter().map(process).collect();
+    let attributed: Option<u64> =
+        compute.iter().chain(&graphics).map(|info| process_memory(info).map(ByteSize::get)).sum();
+    (
+        Some(processes),
+        used.zip(attributed)
+            .map(|(used, attributed_bytes)| ByteSize(used.get().saturating_sub(attributed_bytes))),
+    )
 }
 
-fn owned(info: &ProcessInfo) -> Option<ByteSize> {
+fn process_memory(info: &ProcessInfo) -> Option<ByteSize> {
     match info.used_gpu_memory {
         UsedGpuMemory::Used(bytes) => Some(ByteSize(bytes)),
         UsedGpuMemory::Unavailable => None,
@@ -337,21 +357,21 @@ fn owned(info: &ProcessInfo) -> Option<ByteSize> {
 
 /// Describes why the clocks are throttled. Idleness and user-configured clock settings do not count
 /// as throttling.
-fn in_words(reasons: ThrottleReasons) -> String {
-    let named = [
+fn describe_throttling(reasons: ThrottleReasons) -> String {
+    let labels = [
         (ThrottleReasons::SW_POWER_CAP, "power cap"),
         (ThrottleReasons::SW_THERMAL_SLOWDOWN, "warm"),
         (ThrottleReasons::SYNC_BOOST, "another device's clocks"),
         (ThrottleReasons::HW_THERMAL_SLOWDOWN, "hardware: too hot"),
         (ThrottleReasons::HW_POWER_BRAKE_SLOWDOWN, "hardware: power brake"),
     ];
-    let given = named.iter().filter(|(reason, _)| reasons.contains(*reason));
-    given.map(|(_, words)| *words).collect::<Vec<_>>().join(", ")
+    let active = labels.iter().filter(|(reason, _)| reasons.contains(*reason));
+    active.map(|(_, label)| *label).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the value, or `None` on error. An error that indicates a device fault is stored in
 /// `fault`, where `GpuLost` takes precedence.
-fn given<T>(result: Result<T, NvmlError>, fault: &mut Option<NvmlError>) -> Option<T> {
+fn value_or_fault<T>(result: Result<T, NvmlError>, fault: &mut Option<NvmlError>) -> Option<T> {
     match result {
         Ok(value) => Some(value),
         Err(error) => {
@@ -376,7 +396,7 @@ mod tests {
     #[test]
     fn unsupported_nvml_value_is_absent_and_only_device_errors_are_faults() {
         let mut fault = None;
-        assert_eq!(given(Ok(7), &mut fault), Some(7));
+        assert_eq!(value_or_fault(Ok(7), &mut fault), Some(7));
         for quiet in [
             NvmlError::NotSupported,
             NvmlError::NoPermission,
@@ -384,7 +404,7 @@ mod tests {
             NvmlError::Unknown,
             NvmlError::FailedToLoadSymbol("nvmlDeviceGetMemoryInfo_v2".into()),
         ] {
-            assert_eq!(given::<u32>(Err(quiet), &mut fault), None);
+            assert_eq!(value_or_fault::<u32>(Err(quiet), &mut fault), None);
         }
         assert!(fault.is_none(), "{fault:?}");
         for (error, kept) in [
@@ -392,7 +412,7 @@ mod tests {
             (NvmlError::GpuLost, NvmlError::GpuLost),
             (NvmlError::IrqIssue, NvmlError::GpuLost),
         ] {
-            assert_eq!(given::<u32>(Err(error), &mut fault), None);
+            assert_eq!(value_or_fault::<u32>(Err(error), &mut fault), None);
             assert_eq!(fault.as_ref().expect("a fault").to_string(), kept.to_string());
         }
     }

@@ -28,7 +28,7 @@ const FIELDS: [c_uint; 14] = [
     field_id::NVML_FI_DEV_GET_GPU_RECOVERY_ACTION,
 ];
 /// Fields that are reported for a single link unless `ALL_LINKS` is requested.
-const OF_LINKS: [c_uint; 2] = [
+const PER_LINK_FIELDS: [c_uint; 2] = [
     field_id::NVML_FI_DEV_NVLINK_THROUGHPUT_DATA_TX,
     field_id::NVML_FI_DEV_NVLINK_THROUGHPUT_DATA_RX,
 ];
@@ -45,21 +45,21 @@ const LINK_ERRORS: [c_uint; 3] = [
 pub(crate) struct NvmlFields([Option<u64>; FIELDS.len()]);
 
 impl NvmlFields {
-    pub(crate) fn of(device: &Device<'_>) -> Self {
-        let scope = |field| (field, if OF_LINKS.contains(&field) { ALL_LINKS } else { 0 });
-        let told = read(device, &FIELDS.map(scope)).unwrap_or_default();
-        let mut all = Self::default();
-        for (to, from) in all.0.iter_mut().zip(told) {
-            *to = from;
+    pub(crate) fn read(device: &Device<'_>) -> Self {
+        let scope = |field| (field, if PER_LINK_FIELDS.contains(&field) { ALL_LINKS } else { 0 });
+        let values = read_fields(device, &FIELDS.map(scope)).unwrap_or_default();
+        let mut fields = Self::default();
+        for (slot, value) in fields.0.iter_mut().zip(values) {
+            *slot = value;
         }
-        all
+        fields
     }
 
     /// Returns a value by its field ID in NVIDIA's header, or `None` if the driver does not report
     /// it.
     pub(crate) fn get(&self, field: c_uint) -> Option<u64> {
-        let at = FIELDS.iter().position(|one| *one == field)?;
-        self.0[at]
+        let index = FIELDS.iter().position(|id| *id == field)?;
+        self.0[index]
     }
 
     /// Returns a throughput counter for all NVLinks together, converted from the driver's KiB to
@@ -74,27 +74,32 @@ impl NvmlFields {
 pub(crate) fn link_errors(device: &Device<'_>, links: u32) -> Option<u64> {
     let fields: Vec<_> =
         (0..links).flat_map(|link| LINK_ERRORS.map(|field| (field, link))).collect();
-    read(device, &fields).ok()?.into_iter().flatten().reduce(u64::saturating_add)
+    read_fields(device, &fields).ok()?.into_iter().flatten().reduce(u64::saturating_add)
 }
 
 /// Reads fields, each given by its ID and its scope.
-fn read(device: &Device<'_>, fields: &[(c_uint, c_uint)]) -> Result<Vec<Option<u64>>, NvmlError> {
+fn read_fields(
+    device: &Device<'_>,
+    fields: &[(c_uint, c_uint)],
+) -> Result<Vec<Option<u64>>, NvmlError> {
     let call = nvml_sym(device.nvml().lib().nvmlDeviceGetFieldValues.as_ref())?;
-    let ask = |(field, scope): &(c_uint, c_uint)| {
+    let request = |(field, scope): &(c_uint, c_uint)| {
         // SAFETY: the struct holds only numbers, so all zeros is a valid value.
         let mut value: nvmlFieldValue_t = unsafe { std::mem::zeroed() };
         (value.fieldId, value.scopeId) = (*field, *scope);
         value
     };
-    let mut values: Vec<nvmlFieldValue_t> = fields.iter().map(ask).collect();
+    let mut values: Vec<nvmlFieldValue_t> = fields.iter().map(request).collect();
+
     // SAFETY: the handle belongs to this library and lives as long as `device`. `values` has the
     // stated length, and every element has its field ID set.
     unsafe { nvml_try(call(device.handle(), values.len() as c_int, values.as_mut_ptr()))? };
-    let told = values.into_iter().map(|value| FieldValueSample::try_from(value).ok());
-    Ok(told.map(|sample| sample.and_then(number)).collect())
+
+    let samples = values.into_iter().map(|value| FieldValueSample::try_from(value).ok());
+    Ok(samples.map(|sample| sample.and_then(as_u64)).collect())
 }
 
-fn number(sample: FieldValueSample) -> Option<u64> {
+fn as_u64(sample: FieldValueSample) -> Option<u64> {
     match sample.value.ok()? {
         SampleValue::U32(value) => Some(value.into()),
         SampleValue::U64(value) => Some(value),

@@ -9,10 +9,10 @@ use crate::{DeviceInfo, DeviceSample};
 
 /// The most unattributed memory that is assumed to be the driver's own, until the device's baseline
 /// is known.
-const KEPT_MAX: ByteSize = ByteSize(512 << 20);
+const DRIVER_MEMORY_MAX: ByteSize = ByteSize(512 << 20);
 /// Allowed growth above the baseline. A killed process that has not released the device leaves more
 /// than this.
-const KEPT_MORE: ByteSize = ByteSize(128 << 20);
+const BASELINE_TOLERANCE: ByteSize = ByteSize(128 << 20);
 
 /// A description of each device's occupant, by UUID. Devices that the driver reports as empty are
 /// omitted.
@@ -22,45 +22,55 @@ pub(crate) type DeviceOccupants = BTreeMap<String, String>;
 #[derive(Debug, Default)]
 pub(crate) struct OccupancyTracker {
     /// User names by UID. Cached because a lookup may involve a network request.
-    names: BTreeMap<u32, String>,
+    user_names: BTreeMap<u32, String>,
     /// The baseline of each device: the lowest memory usage seen while it had no process.
-    kept: BTreeMap<String, ByteSize>,
+    baselines: BTreeMap<String, ByteSize>,
     /// The number of the helper that measured the baselines. A new helper may have a different
     /// driver that uses more memory.
-    helper: u32,
+    helper_id: u32,
 }
 
 impl OccupancyTracker {
-    /// Returns the occupants of the devices read by helper number `helper`. May block, so do not
+    /// Returns the occupants of the devices read by helper number `helper_id`. May block, so do not
     /// call it while holding a lock.
-    pub(crate) fn on(
+    pub(crate) fn find_occupants(
         &mut self,
-        helper: u32,
-        found: &[(DeviceInfo, DeviceSample)],
+        helper_id: u32,
+        polled: &[(DeviceInfo, DeviceSample)],
     ) -> DeviceOccupants {
-        if std::mem::replace(&mut self.helper, helper) != helper {
-            self.kept.clear();
+        if std::mem::replace(&mut self.helper_id, helper_id) != helper_id {
+            self.baselines.clear();
         }
-        let used = found.iter().filter_map(|(info, sample)| {
-            let words = self.in_use(sample)?;
-            Some((info.uuid.clone(), words))
+
+        let occupants = polled.iter().filter_map(|(info, sample)| {
+            let description = self.describe_occupant(sample)?;
+            Some((info.uuid.clone(), description))
         });
-        used.collect()
+        occupants.collect()
     }
 
-    fn in_use(&mut self, sample: &DeviceSample) -> Option<String> {
+    fn describe_occupant(&mut self, sample: &DeviceSample) -> Option<String> {
         let processes = sample.processes.as_deref().unwrap_or_default();
         if let Some(first) = processes.first() {
-            let more = processes.len() - 1;
-            let more = if more > 0 { format!(", and {more} more") } else { String::new() };
-            return Some(format!("pid {}, {}{more}", first.pid, self.owner(first.pid)));
+            let unlisted = processes.len() - 1;
+            let suffix =
+                if unlisted > 0 { format!(", and {unlisted} more") } else { String::new() };
+            return Some(format!("pid {}, {}{suffix}", first.pid, self.owner(first.pid)));
         }
+
         let unowned = sample.memory_unowned?;
-        let kept = self.kept.get(&sample.uuid).copied();
-        if unowned > kept.map_or(KEPT_MAX, |kept| ByteSize(kept.get() + KEPT_MORE.get())) {
+        let baseline = self.baselines.get(&sample.uuid).copied();
+        if unowned
+            > baseline.map_or(DRIVER_MEMORY_MAX, |baseline| {
+                ByteSize(baseline.get() + BASELINE_TOLERANCE.get())
+            })
+        {
             return Some(format!("{unowned} in use, but the driver lists no process"));
         }
-        self.kept.insert(sample.uuid.clone(), kept.map_or(unowned, |kept| kept.min(unowned)));
+        self.baselines.insert(
+            sample.uuid.clone(),
+            baseline.map_or(unowned, |baseline| baseline.min(unowned)),
+        );
         None
     }
 
@@ -70,7 +80,7 @@ impl OccupancyTracker {
             return "a process not visible to the agent";
         };
         let uid = process.uid();
-        self.names.entry(uid).or_insert_with(|| {
+        self.user_names.entry(uid).or_insert_with(|| {
             match nix::unistd::User::from_uid(nix::unistd::Uid::from_raw(uid)) {
                 Ok(Some(user)) => user.name,
                 _ => format!("user {uid}"),
@@ -86,12 +96,12 @@ mod tests {
     #[test]
     fn unowned_gpu_memory_counts_as_in_use_only_above_driver_baseline() {
         let mut users = OccupancyTracker::default();
-        let mut is_used = |helper, mib: u64| {
+        let mut is_used = |helper_id, mib: u64| {
             let memory_unowned = Some(ByteSize(mib << 20));
             let uuid = "a".to_owned();
             let sample = DeviceSample { uuid, memory_unowned, ..DeviceSample::default() };
             let info = DeviceInfo { uuid: "a".into(), ..DeviceInfo::default() };
-            !users.on(helper, &[(info, sample)]).is_empty()
+            !users.find_occupants(helper_id, &[(info, sample)]).is_empty()
         };
         assert!(is_used(1, 600), "it was so before anybody looked");
         assert!(!is_used(1, 400));

@@ -17,9 +17,9 @@ pub(crate) struct PciAddress {
 impl PciAddress {
     /// Parses the driver's format (`00000000:3B:00.0`) or the kernel log's (`0000:3b:00`).
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (place, _) = text.split_once('.').unwrap_or((text, ""));
+        let (address, _) = text.split_once('.').unwrap_or((text, ""));
         let numbers: Result<Vec<u32>, _> =
-            place.split(':').map(|part| u32::from_str_radix(part, 16)).collect();
+            address.split(':').map(|part| u32::from_str_radix(part, 16)).collect();
         let [domain, bus, slot] = numbers.ok()?.try_into().ok()?;
         Some(Self { domain, bus, slot })
     }
@@ -27,9 +27,9 @@ impl PciAddress {
     /// Returns the nearest NUMA node according to the sysfs directory `devices`. The driver's own
     /// call is meant for hosts whose GPUs are NUMA nodes themselves.
     pub(crate) fn numa_node(self, devices: &Path) -> Option<u32> {
-        let told = std::fs::read_to_string(devices.join(format!("{self}.0/numa_node"))).ok()?;
+        let text = std::fs::read_to_string(devices.join(format!("{self}.0/numa_node"))).ok()?;
         // -1 means no NUMA node, and parses to `None`.
-        told.trim().parse().ok()
+        text.trim().parse().ok()
     }
 }
 

@@ -37,15 +37,15 @@ pub(crate) struct DeviceRegistry {
     /// Health records, by the UUID of the physical device.
     records: BTreeMap<String, HealthRecord>,
     pub(crate) holders: DeviceHolders,
-    /// Occupants according to the last sample. `busy` has those confirmed by two consecutive
-    /// samples.
-    in_use: DeviceOccupants,
-    busy: DeviceOccupants,
-    looks: u32,
+    /// Occupants according to the last sample. `confirmed_occupants` has those confirmed by two
+    /// consecutive samples.
+    occupants: DeviceOccupants,
+    confirmed_occupants: DeviceOccupants,
+    poll_count: u32,
     /// Physical devices that the driver no longer lists, with the time at which each went missing.
-    missed: BTreeMap<String, TimestampMs>,
+    missing_since: BTreeMap<String, TimestampMs>,
     /// Devices with a self-test in progress. Processes on them do not count as occupants.
-    pub(crate) checking: BTreeSet<String>,
+    pub(crate) under_test: BTreeSet<String>,
     /// The latest self-test result of each device, by UUID.
     pub(crate) checks: BTreeMap<String, DeviceCheck>,
     /// The poll count at the last CUDA probe of each physical device. `None` if devices are offered
@@ -53,90 +53,109 @@ pub(crate) struct DeviceRegistry {
     pub(crate) cuda_probes: Option<BTreeMap<String, u32>>,
     /// Physical devices that an earlier agent saw during this boot, and whether each required
     /// draining the host.
-    earlier: BTreeMap<String, bool>,
+    restored: BTreeMap<String, bool>,
     /// The sequence number of the last kernel log error processed. `None` if the log is unreadable.
-    logged: Option<u64>,
-    /// The file that stores the records. `written` identifies its current contents.
+    last_log_line: Option<u64>,
+    /// The file that stores the records. `saved_version` identifies its current contents.
     file: Option<PathBuf>,
-    pub(crate) written: RecordsVersion,
+    pub(crate) saved_version: RecordsVersion,
 }
 
 /// A summary of the records, compared to decide whether the file needs rewriting.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct RecordsVersion {
     /// The symptoms of each device that has any.
-    signs: Vec<(String, Vec<Symptom>)>,
-    logged: Option<u64>,
+    symptoms: Vec<(String, Vec<Symptom>)>,
+    last_log_line: Option<u64>,
     /// Increases by one every [`POLLS_PER_WRITE`] polls.
-    age: u32,
+    write_period: u32,
 }
 
 /// The on-disk form of the records. They are valid only for the boot in which they were written.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct PersistedRecords {
-    boot: String,
+    #[serde(rename = "boot")]
+    boot_id: String,
     /// Devices that were cordoned.
     devices: Vec<DeviceInfo>,
     /// All other devices.
     #[serde(default)]
     offered: Vec<DeviceInfo>,
     records: BTreeMap<String, HealthRecord>,
-    #[serde(default)]
-    logged: Option<u64>,
+    #[serde(default, rename = "logged")]
+    last_log_line: Option<u64>,
 }
 
 /// Records that differ from the file and need to be written.
 #[derive(Debug)]
 pub(crate) struct UnsavedRecords {
     file: PathBuf,
-    kept: PersistedRecords,
-    mark: RecordsVersion,
+    persisted: PersistedRecords,
+    version: RecordsVersion,
 }
 
 impl DeviceRegistry {
     /// Loads the records that an earlier agent wrote during this boot, and applies the errors in
-    /// `logged` that occurred after that agent exited. Errors from before the first agent are
-    /// ignored, because they may have been dealt with already.
+    /// `logged_errors` that occurred after that agent exited. Errors from before the first agent
+    /// are ignored, because they may have been dealt with already.
     pub(crate) fn load(
         file: Option<PathBuf>,
-        logged: Option<Vec<LoggedXid>>,
+        logged_errors: Option<Vec<LoggedXid>>,
         at: TimestampMs,
     ) -> Self {
         let read = |file: &PathBuf| fs_err::read(file).ok();
-        let kept = file.as_ref().and_then(read).and_then(|bytes| {
+        let persisted = file.as_ref().and_then(read).and_then(|bytes| {
             serde_json::from_slice::<PersistedRecords>(&bytes)
                 .inspect_err(
                     |error| tracing::warn!(%error, "failed to read saved GPU health records"),
                 )
                 .ok()
         });
-        let mut kept = kept.filter(|kept| kept.boot == boot()).unwrap_or_default();
-        let written = RecordsVersion { signs: signs(&kept.records), logged: kept.logged, age: 0 };
-        let is_new = |error: &&LoggedXid| kept.logged.is_some_and(|last| error.line > last);
-        for error in logged.iter().flatten().filter(is_new) {
-            let all = kept.devices.iter().chain(&kept.offered);
-            for info in all.filter(|info| error.is_of(info)) {
+        let mut persisted =
+            persisted.filter(|persisted| persisted.boot_id == boot_id()).unwrap_or_default();
+        let saved_version = RecordsVersion {
+            symptoms: symptoms(&persisted.records),
+            last_log_line: persisted.last_log_line,
+            write_period: 0,
+        };
+
+        let is_new =
+            |error: &&LoggedXid| persisted.last_log_line.is_some_and(|last| error.line > last);
+        for error in logged_errors.iter().flatten().filter(is_new) {
+            let saved_devices = persisted.devices.iter().chain(&persisted.offered);
+            for info in saved_devices.filter(|info| error.concerns(info)) {
                 tracing::warn!(
                     uuid = info.uuid,
                     error = %error.sign,
                     "GPU error occurred while the agent was down"
                 );
-                let record = kept.records.entry(info.uuid.clone()).or_default();
+                let record = persisted.records.entry(info.uuid.clone()).or_default();
                 record.note(error.sign, at, &error.detail);
             }
         }
-        let newly = kept.offered.into_iter().filter(|info| is_withheld(&kept.records, info));
-        kept.devices.extend(newly);
-        let unread = |info: DeviceInfo| {
+
+        let newly_withheld =
+            persisted.offered.into_iter().filter(|info| is_withheld(&persisted.records, info));
+        persisted.devices.extend(newly_withheld);
+        let with_empty_sample = |info: DeviceInfo| {
             let sample = DeviceSample { uuid: info.uuid.clone(), ..DeviceSample::default() };
             (info, sample)
         };
-        let devices = kept.devices.into_iter().map(unread).collect();
+        let devices = persisted.devices.into_iter().map(with_empty_sample).collect();
+
         let drains = |(uuid, record): (&String, &HealthRecord)| (uuid.clone(), record.drains());
-        let earlier = kept.records.iter().map(drains).collect();
+        let restored = persisted.records.iter().map(drains).collect();
         // If the log has no errors, use 0 so that any later error counts as new.
-        let logged = logged.map(|all| all.last().map_or(0, |error| error.line));
-        Self { devices, records: kept.records, earlier, logged, file, written, ..Self::default() }
+        let last_log_line = logged_errors.map(|errors| errors.last().map_or(0, |error| error.line));
+        Self {
+            devices,
+            records: persisted.records,
+            restored,
+            last_log_line,
+            file,
+            saved_version,
+            ..Self::default()
+        }
     }
 
     /// Disables persistence, so that later changes stay in memory.
@@ -145,89 +164,96 @@ impl DeviceRegistry {
     }
 
     /// Applies the result of a poll: the devices that the driver lists and their occupants.
-    pub(crate) fn take(
+    pub(crate) fn apply_poll(
         &mut self,
-        found: Vec<(DeviceInfo, DeviceSample)>,
-        in_use: DeviceOccupants,
+        polled: Vec<(DeviceInfo, DeviceSample)>,
+        occupants: DeviceOccupants,
         at: TimestampMs,
     ) {
-        self.update_occupants(in_use);
-        for (info, sample) in found.iter().filter(|(info, _)| info.slice_of.is_none()) {
+        self.update_occupants(occupants);
+        for (info, sample) in polled.iter().filter(|(info, _)| info.slice_of.is_none()) {
             self.records.entry(info.uuid.clone()).or_default().read(sample);
         }
-        for (info, sample) in &found {
+        for (info, sample) in &polled {
             self.holders.add_sample(info, sample);
         }
-        let is_found = |uuid: &str| found.iter().any(|(info, _)| info.uuid == uuid);
-        self.looks = self.looks.saturating_add(1);
-        let is_as_before = found.is_empty()
-            || found.iter().any(|(info, _)| self.earlier.contains_key(info.hardware()));
+
+        let is_listed = |uuid: &str| polled.iter().any(|(info, _)| info.uuid == uuid);
+        self.poll_count = self.poll_count.saturating_add(1);
+        let has_same_devices = polled.is_empty()
+            || polled.iter().any(|(info, _)| self.restored.contains_key(info.physical_uuid()));
         let missing = std::mem::take(&mut self.devices).into_iter().filter(|(info, sample)| {
-            let is_ours = sample.at.get() > 0 || !self.holders.of(&info.uuid).is_empty();
-            let drains = is_as_before && self.earlier.get(info.hardware()) == Some(&true);
+            let is_tracked = sample.at.get() > 0 || !self.holders.on_device(&info.uuid).is_empty();
+            let requires_drain =
+                has_same_devices && self.restored.get(info.physical_uuid()) == Some(&true);
             // If a missing MIG instance's parent is present, the device was repartitioned, so drop
             // the instance.
-            !is_found(&info.uuid)
-                && !info.slice_of.as_deref().is_some_and(is_found)
-                && (is_ours || drains || self.looks < RESTORED_POLLS)
+            !is_listed(&info.uuid)
+                && !info.slice_of.as_deref().is_some_and(is_listed)
+                && (is_tracked || requires_drain || self.poll_count < RESTORED_POLLS)
         });
-        let missing: Vec<_> = missing.map(|(info, sample)| (info, unread(&sample))).collect();
-        self.missed.retain(|uuid, _| missing.iter().any(|(info, _)| info.hardware() == uuid));
+        let missing: Vec<_> = missing.map(|(info, sample)| (info, empty_sample(&sample))).collect();
+
+        self.missing_since
+            .retain(|uuid, _| missing.iter().any(|(info, _)| info.physical_uuid() == uuid));
         for (info, _) in &missing {
-            let since = *self.missed.entry(info.hardware().to_owned()).or_insert(at);
-            let record = self.records.entry(info.hardware().to_owned()).or_default();
+            let since = *self.missing_since.entry(info.physical_uuid().to_owned()).or_insert(at);
+            let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
             if at.since(since).0 < LOST_AFTER_MS {
                 record.note(Symptom::Fault, at, "the driver no longer lists it");
             } else {
                 record.note(Symptom::Missing, at, "");
             }
         }
-        self.devices = found;
+
+        self.devices = polled;
         self.devices.extend(missing);
         self.devices.sort_by_key(|(info, _)| info.index);
     }
 
     /// Updates the occupants. A device is busy only after two consecutive samples show an occupant,
     /// because one sample may catch a short-lived process.
-    fn update_occupants(&mut self, mut in_use: DeviceOccupants) {
-        in_use.retain(|uuid, _| !self.checking.contains(uuid));
-        let is_read = |uuid: &str| {
+    fn update_occupants(&mut self, mut occupants: DeviceOccupants) {
+        occupants.retain(|uuid, _| !self.under_test.contains(uuid));
+        let was_sampled = |uuid: &str| {
             self.devices.iter().any(|(info, sample)| info.uuid == uuid && sample.at.get() > 0)
         };
-        let mut busy = in_use.clone();
+        let mut confirmed_occupants = occupants.clone();
         // A device's first sample needs no confirmation.
-        busy.retain(|uuid, _| self.in_use.contains_key(uuid) || !is_read(uuid));
-        (self.in_use, self.busy) = (in_use, busy);
+        confirmed_occupants
+            .retain(|uuid, _| self.occupants.contains_key(uuid) || !was_sampled(uuid));
+        (self.occupants, self.confirmed_occupants) = (occupants, confirmed_occupants);
     }
 
     /// Records that the driver is unresponsive.
-    pub(crate) fn silent(&mut self, why: &str, at: TimestampMs) {
-        self.in_use.clear();
-        self.busy.clear();
+    pub(crate) fn record_unresponsive(&mut self, reason: &str, at: TimestampMs) {
+        self.occupants.clear();
+        self.confirmed_occupants.clear();
         // Restart the grace period: a reloaded driver may take a moment to list all devices.
-        self.missed.clear();
+        self.missing_since.clear();
         // The driver that returns may be another version, or lack its fabric manager.
         if let Some(probes) = &mut self.cuda_probes {
             probes.clear();
         }
+
         for (info, sample) in &mut self.devices {
-            *sample = unread(sample);
-            let record = self.records.entry(info.hardware().to_owned()).or_default();
-            record.note(Symptom::Silent, at, why);
+            *sample = empty_sample(sample);
+            let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
+            record.note(Symptom::Silent, at, reason);
         }
     }
 
     /// Records an XID reported by the driver.
-    pub(crate) fn xid(&mut self, uuid: &str, number: u64, at: TimestampMs) {
+    pub(crate) fn record_xid(&mut self, uuid: &str, number: u64, at: TimestampMs) {
         self.records.entry(uuid.to_owned()).or_default().note(Symptom::Xid(number), at, "");
     }
 
     /// Records errors from the kernel log, skipping those that the driver has already reported,
     /// which is most of them.
-    pub(crate) fn logged(&mut self, news: &[LoggedXid], at: TimestampMs) {
-        for error in news {
-            self.logged = Some(error.line);
-            for (info, _) in self.devices.iter().filter(|(info, _)| error.is_of(info)) {
+    pub(crate) fn record_logged_errors(&mut self, errors: &[LoggedXid], at: TimestampMs) {
+        for error in errors {
+            self.last_log_line = Some(error.line);
+            for (info, _) in self.devices.iter().filter(|(info, _)| error.concerns(info)) {
                 let record = self.records.entry(info.uuid.clone()).or_default();
                 if !record.is_new_since(error.sign, error.after) {
                     record.note(error.sign, at, &error.detail);
@@ -237,32 +263,35 @@ impl DeviceRegistry {
     }
 
     /// Records that the driver has lost a device.
-    pub(crate) fn lost(&mut self, uuid: &str, at: TimestampMs) {
+    pub(crate) fn record_lost(&mut self, uuid: &str, at: TimestampMs) {
         self.records.entry(uuid.to_owned()).or_default().note(Symptom::Missing, at, "");
         // Skip the grace period.
-        self.missed.insert(uuid.to_owned(), TimestampMs(0));
+        self.missing_since.insert(uuid.to_owned(), TimestampMs(0));
     }
 
     /// Records the outcome of a self-test.
-    pub(crate) fn checked(&mut self, uuid: &str, checked: CheckOutcome, at: TimestampMs) {
+    pub(crate) fn record_check(&mut self, uuid: &str, outcome: CheckOutcome, at: TimestampMs) {
         let Some((info, _)) = self.devices.iter().find(|(info, _)| info.uuid == uuid) else {
             return;
         };
-        let record = self.records.entry(info.hardware().to_owned()).or_default();
-        let check = match checked {
-            CheckOutcome::Unwanted => return,
-            CheckOutcome::Unknown(found) => DeviceCheck { at, passed: None, found, copied: None },
-            CheckOutcome::Done { copied, sign } => {
-                record.passed();
-                let passed = Some(sign.is_none());
-                let found = match &sign {
+
+        let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
+        let check = match outcome {
+            CheckOutcome::Cancelled => return,
+            CheckOutcome::Unknown(summary) => {
+                DeviceCheck { at, passed: None, found: summary, copied: None }
+            }
+            CheckOutcome::Done { copied: copy_rate, sign: symptom } => {
+                record.record_passed_check();
+                let passed = Some(symptom.is_none());
+                let summary = match &symptom {
                     None => "compute and copy tests passed".to_owned(),
-                    Some((sign, detail)) => {
-                        record.note(*sign, at, detail);
-                        format!("{}: {detail}", sign.rule().means)
+                    Some((symptom, detail)) => {
+                        record.note(*symptom, at, detail);
+                        format!("{}: {detail}", symptom.rule().means)
                     }
                 };
-                DeviceCheck { at, passed, found, copied: copied.map(ByteSize) }
+                DeviceCheck { at, passed, found: summary, copied: copy_rate.map(ByteSize) }
             }
         };
         self.checks.insert(uuid.to_owned(), check);
@@ -270,25 +299,26 @@ impl DeviceRegistry {
 
     /// Returns whether a passing self-test would make a device available again.
     pub(crate) fn awaits_check(&self, uuid: &str) -> bool {
-        let found = self.devices.iter().find(|(info, _)| info.uuid == uuid);
-        let record = found.and_then(|(info, _)| self.records.get(info.hardware()));
+        let device = self.devices.iter().find(|(info, _)| info.uuid == uuid);
+        let record = device.and_then(|(info, _)| self.records.get(info.physical_uuid()));
         record.is_some_and(HealthRecord::awaits_check)
     }
 
     /// Returns all devices, each with its holder and health status.
     pub(crate) fn inventory(&self) -> Vec<DeviceInfo> {
         let described = self.devices.iter().map(|(info, _)| {
-            let holders = self.holders.of(&info.uuid);
+            let holders = self.holders.on_device(&info.uuid);
             let held_by = holders.first().map(|holder| holder.worker.clone());
             let share = |holder: &DeviceHolder| {
                 let (worker, memory_used) = (holder.worker.clone(), holder.memory_used);
                 Some(DeviceShare { worker, thousandths: holder.share?, memory_used })
             };
             let shares = holders.iter().filter_map(share).collect();
-            let verdict = self.records.get(info.hardware()).and_then(HealthRecord::verdict);
-            let sign = verdict.as_ref().and_then(|verdict| verdict.sign.clone());
+
+            let verdict = self.records.get(info.physical_uuid()).and_then(HealthRecord::verdict);
+            let symptom = verdict.as_ref().and_then(|verdict| verdict.sign.clone());
             let health = self.health(info, verdict, held_by.is_some());
-            DeviceInfo { held_by, shares, health, sign, ..info.clone() }
+            DeviceInfo { held_by, shares, health, sign: symptom, ..info.clone() }
         });
         described.collect()
     }
@@ -297,83 +327,84 @@ impl DeviceRegistry {
         &self,
         info: &DeviceInfo,
         verdict: Option<HealthVerdict>,
-        held: bool,
+        is_held: bool,
     ) -> HealthStatus {
-        let shared = self.holders.reading(&info.uuid);
-        let busy = match held {
-            true => shared.and_then(|reading| reading.occupant.clone()),
-            false => self.busy.get(&info.uuid).cloned(),
+        let share_reading = self.holders.reading(&info.uuid);
+        let occupant = if is_held {
+            share_reading.and_then(|reading| reading.occupant.clone())
+        } else {
+            self.confirmed_occupants.get(&info.uuid).cloned()
         };
-        match (verdict, busy) {
+
+        match (verdict, occupant) {
             (Some(verdict), _) if verdict.action > HealthAction::Warn => {
                 HealthStatus::Faulty(verdict.reason)
             }
             _ if info.divided => {
                 HealthStatus::Busy("partitioned: its MIG instances are offered instead".into())
             }
-            (_, Some(user)) => HealthStatus::Busy(user),
-            _ if !held && self.lacks_cuda_probe(info) => {
+            (_, Some(occupant)) => HealthStatus::Busy(occupant),
+            _ if !is_held && self.lacks_cuda_probe(info) => {
                 HealthStatus::Busy("checking that CUDA starts".into())
             }
             (Some(verdict), None) => HealthStatus::Warned(verdict.reason),
             (None, None) if info.memory.is_none() => {
                 HealthStatus::Warned("the driver does not report the memory size".into())
             }
-            (None, None) if shared.is_some_and(|reading| reading.is_unchecked) => {
+            (None, None) if share_reading.is_some_and(|reading| reading.is_unchecked) => {
                 HealthStatus::Warned(SHARES_UNCHECKED.into())
             }
             (None, None) => HealthStatus::Ok,
         }
     }
 
-    /// Returns the device files that other devices need and the devices in `own` do not.
-    pub(crate) fn files_of_others(&self, own: &[String]) -> Vec<PathBuf> {
-        let files = |is_own: bool| {
-            let of = move |(info, _): &&(DeviceInfo, _)| own.contains(&info.uuid) == is_own;
-            self.devices.iter().filter(of).flat_map(|(info, _)| info.files.iter().cloned())
+    /// Returns the device files that other devices need and the devices in `held_uuids` do not.
+    pub(crate) fn files_of_others(&self, held_uuids: &[String]) -> Vec<PathBuf> {
+        let files = |is_held: bool| -> BTreeSet<_> {
+            let devices =
+                self.devices.iter().filter(|(info, _)| held_uuids.contains(&info.uuid) == is_held);
+            devices.flat_map(|(info, _)| info.files.iter().cloned()).collect()
         };
-        let (own, others): (BTreeSet<_>, BTreeSet<_>) =
-            (files(true).collect(), files(false).collect());
-        others.difference(&own).cloned().collect()
+        files(false).difference(&files(true)).cloned().collect()
     }
 
     pub(crate) fn is_simulated(&self, uuid: &str) -> bool {
-        let named = self.devices.iter().find(|(info, _)| info.uuid == uuid);
-        named.is_none_or(|(info, _)| info.simulated)
+        let device = self.devices.iter().find(|(info, _)| info.uuid == uuid);
+        device.is_none_or(|(info, _)| info.simulated)
     }
 
     /// Returns the samples from the last poll.
     pub(crate) fn samples(&self) -> Vec<DeviceSample> {
-        let read = |(info, sample): &(DeviceInfo, DeviceSample)| {
+        let with_xids = |(info, sample): &(DeviceInfo, DeviceSample)| {
             let is_real = !info.simulated && sample.at.get() > 0;
-            let record = is_real.then(|| self.records.get(info.hardware())).flatten();
+            let record = is_real.then(|| self.records.get(info.physical_uuid())).flatten();
             let xids = record.map(|record| record.xids.clone()).unwrap_or_default();
             DeviceSample { last_xid: record.map(HealthRecord::last_xid), xids, ..sample.clone() }
         };
-        self.devices.iter().map(read).collect()
+        self.devices.iter().map(with_xids).collect()
     }
 
     /// Returns the reason to drain the host, if any device's health requires it.
     pub(crate) fn drains(&self) -> Option<String> {
-        let drain = |(info, _): &(DeviceInfo, DeviceSample)| {
-            let record = self.records.get(info.hardware()).filter(|record| record.drains())?;
+        let drain_reason = |(info, _): &(DeviceInfo, DeviceSample)| {
+            let record = self.records.get(info.physical_uuid()).filter(|record| record.drains())?;
             Some(format!("GPU {}: {}", info.index, record.verdict()?.reason))
         };
-        self.devices.iter().find_map(drain)
+        self.devices.iter().find_map(drain_reason)
     }
 
     /// Returns the most severe impact on `worker` of the symptoms seen since it acquired its
     /// devices.
     pub(crate) fn work(&self, worker: &WorkerKey) -> Option<(WorkloadImpact, String)> {
-        let hits = self.holders.held_by(worker).filter_map(|(uuid, holder)| {
+        let impacts = self.holders.held_by(worker).filter_map(|(uuid, holder)| {
             let (info, _) = self.devices.iter().find(|(info, _)| info.uuid == *uuid)?;
-            let record = self.records.get(info.hardware())?;
-            let (work, words) = record.work(holder.since, info.slice_of.is_some())?;
+            let record = self.records.get(info.physical_uuid())?;
+            let (impact, description) = record.work(holder.since, info.slice_of.is_some())?;
             // The driver does not say which process on a device caused an error.
             let shared = if holder.share.is_some() { ", shared with other tasks" } else { "" };
-            Some((work, format!("GPU {} ({uuid}{shared}): {words}", info.index)))
+            Some((impact, format!("GPU {} ({uuid}{shared}): {description}", info.index)))
         });
-        hits.max_by_key(|(work, _)| *work)
+        impacts.max_by_key(|(impact, _)| *impact)
     }
 
     /// Returns the device utilization of `worker` so far.
@@ -386,36 +417,46 @@ impl DeviceRegistry {
     /// if the device is empty or its state is unknown.
     pub(crate) fn left_on(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
         let (_, sample) = self.devices.iter().find(|(info, _)| info.uuid == uuid)?;
-        let words = self.in_use.get(uuid)?;
-        Some((sample.processes.clone().unwrap_or_default(), words.clone()))
+        let description = self.occupants.get(uuid)?;
+        Some((sample.processes.clone().unwrap_or_default(), description.clone()))
     }
 
     /// Returns the records to write if the file differs from them or is stale.
-    pub(crate) fn unwritten(&self) -> Option<UnsavedRecords> {
+    pub(crate) fn unsaved_records(&self) -> Option<UnsavedRecords> {
         let file = self.file.clone()?;
-        let age = self.looks.div_ceil(POLLS_PER_WRITE);
-        let mark = RecordsVersion { signs: signs(&self.records), logged: self.logged, age };
-        if mark == self.written {
+        let write_period = self.poll_count.div_ceil(POLLS_PER_WRITE);
+        let version = RecordsVersion {
+            symptoms: symptoms(&self.records),
+            last_log_line: self.last_log_line,
+            write_period,
+        };
+        if version == self.saved_version {
             return None;
         }
-        let all = self.devices.iter().map(|(info, _)| info.clone());
-        let (devices, offered) = all.partition(|info| is_withheld(&self.records, info));
-        let (records, logged) = (self.records.clone(), self.logged);
-        let kept = PersistedRecords { boot: boot(), devices, offered, records, logged };
-        Some(UnsavedRecords { file, kept, mark })
+
+        let infos = self.devices.iter().map(|(info, _)| info.clone());
+        let (devices, offered) = infos.partition(|info| is_withheld(&self.records, info));
+        let persisted = PersistedRecords {
+            boot_id: boot_id(),
+            devices,
+            offered,
+            records: self.records.clone(),
+            last_log_line: self.last_log_line,
+        };
+        Some(UnsavedRecords { file, persisted, version })
     }
 }
 
 fn is_withheld(records: &BTreeMap<String, HealthRecord>, info: &DeviceInfo) -> bool {
-    let verdict = records.get(info.hardware()).and_then(HealthRecord::verdict);
+    let verdict = records.get(info.physical_uuid()).and_then(HealthRecord::verdict);
     verdict.is_some_and(|verdict| verdict.action > HealthAction::Warn)
 }
 
 impl UnsavedRecords {
     /// Writes the records. Returns the version now on disk, or `None` on failure.
     pub(crate) fn write(self) -> Option<RecordsVersion> {
-        match write(&self.file, &self.kept) {
-            Ok(()) => Some(self.mark),
+        match write_records(&self.file, &self.persisted) {
+            Ok(()) => Some(self.version),
             Err(error) => {
                 tracing::warn!(%error, "failed to save GPU health records; they will be lost if the agent restarts");
                 None
@@ -424,24 +465,25 @@ impl UnsavedRecords {
     }
 }
 
-fn signs(records: &BTreeMap<String, HealthRecord>) -> Vec<(String, Vec<Symptom>)> {
-    let of = |(uuid, record): (&String, &HealthRecord)| (uuid.clone(), record.signs());
-    records.iter().map(of).filter(|(_, signs)| !signs.is_empty()).collect()
+fn symptoms(records: &BTreeMap<String, HealthRecord>) -> Vec<(String, Vec<Symptom>)> {
+    let device_symptoms =
+        |(uuid, record): (&String, &HealthRecord)| (uuid.clone(), record.symptoms());
+    records.iter().map(device_symptoms).filter(|(_, symptoms)| !symptoms.is_empty()).collect()
 }
 
-fn write(file: &Path, kept: &PersistedRecords) -> std::io::Result<()> {
-    let new = file.with_extension("new");
-    fs_err::write(&new, serde_json::to_vec(kept)?)?;
-    fs_err::rename(&new, file)
+fn write_records(file: &Path, persisted: &PersistedRecords) -> std::io::Result<()> {
+    let temporary = file.with_extension("new");
+    fs_err::write(&temporary, serde_json::to_vec(persisted)?)?;
+    fs_err::rename(&temporary, file)
 }
 
 /// Returns an empty sample for a device that could not be read.
-fn unread(sample: &DeviceSample) -> DeviceSample {
+fn empty_sample(sample: &DeviceSample) -> DeviceSample {
     DeviceSample { uuid: sample.uuid.clone(), at: sample.at, ..DeviceSample::default() }
 }
 
 /// Returns the kernel's boot ID.
-fn boot() -> String {
+fn boot_id() -> String {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     text.trim().to_owned()
 }
@@ -463,7 +505,7 @@ mod tests {
         let busy = HealthStatus::Busy("pid 7, anna".into());
         let mut known = DeviceRegistry::default();
         let mut health = |in_use: DeviceOccupants, ms: u64| {
-            known.take(vec![read_at(ms)], in_use, TimestampMs(ms));
+            known.apply_poll(vec![read_at(ms)], in_use, TimestampMs(ms));
             known.inventory()[0].health.clone()
         };
         assert_eq!(health(used(), 1_000), busy, "the first has none before it");
@@ -500,10 +542,10 @@ mod tests {
     fn restored_device_that_is_never_seen_again_is_forgotten() {
         let mut known = DeviceRegistry { devices: vec![read_at(0)], ..DeviceRegistry::default() };
         for _ in 1..RESTORED_POLLS {
-            known.take(Vec::new(), DeviceOccupants::new(), TimestampMs(1_000));
+            known.apply_poll(Vec::new(), DeviceOccupants::new(), TimestampMs(1_000));
         }
         assert!(matches!(known.inventory()[0].health, HealthStatus::Faulty(_)), "it is missed");
-        known.take(Vec::new(), DeviceOccupants::new(), TimestampMs(1_000));
+        known.apply_poll(Vec::new(), DeviceOccupants::new(), TimestampMs(1_000));
         assert_eq!(known.inventory(), []);
     }
 
@@ -517,14 +559,22 @@ mod tests {
             (DeviceInfo { uuid: uuid.clone(), ..info }, DeviceSample { uuid, ..sample })
         };
         let mut before = DeviceRegistry { file: Some(file.clone()), ..DeviceRegistry::default() };
-        before.take(vec![device("a"), device("b")], DeviceOccupants::new(), TimestampMs(1_000));
-        before.xid("a", 79, TimestampMs(2_000));
-        before.unwritten().expect("a new sign").write().expect("it is written");
+        before.apply_poll(
+            vec![device("a"), device("b")],
+            DeviceOccupants::new(),
+            TimestampMs(1_000),
+        );
+        before.record_xid("a", 79, TimestampMs(2_000));
+        before.unsaved_records().expect("a new sign").write().expect("it is written");
 
         let next_sees = |uuid: &str| {
             let mut next = DeviceRegistry::load(Some(file.clone()), None, TimestampMs(3_000));
             for look in 0..2 * u64::from(RESTORED_POLLS) {
-                next.take(vec![device(uuid)], DeviceOccupants::new(), TimestampMs(3_000 + look));
+                next.apply_poll(
+                    vec![device(uuid)],
+                    DeviceOccupants::new(),
+                    TimestampMs(3_000 + look),
+                );
             }
             next.drains()
         };

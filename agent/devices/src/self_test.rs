@@ -21,62 +21,86 @@ const HOST_ERRORS: [i32; 2] = [802, 803];
 
 /// Size of the buffer that is filled, copied and compared. Large enough that copy speed reflects
 /// the link's bandwidth.
-const BYTES: usize = 16 << 20;
+const BUFFER_BYTES: usize = 16 << 20;
 /// Number of threads with distinct results. All other threads repeat these results.
 const LANES: u32 = 1_024;
 const ROUNDS: u32 = 64;
 /// Number of kernel launches. Each fills the whole buffer.
-const RUNS: u32 = 500;
+const LAUNCHES: u32 = 500;
 /// Number of timed copies. The fastest counts, because other processes may share the link.
-const COPIES: u32 = 16;
+const TIMED_COPIES: u32 = 16;
 
 /// The result that the self-test process reports.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum SelfTestResult {
     /// The device computes and copies correctly. Includes the host-to-device bandwidth in bytes per
     /// second.
-    Right { copied_per_second: u64 },
+    #[serde(rename = "Right")]
+    Passed { copied_per_second: u64 },
     /// The device produced incorrect results.
-    Wrong { what: String },
+    Wrong {
+        #[serde(rename = "what")]
+        detail: String,
+    },
     /// The device failed with an error.
-    Failed { why: String },
+    Failed {
+        #[serde(rename = "why")]
+        reason: String,
+    },
     /// CUDA failed to initialize, before reaching the device.
-    NoCuda { why: String },
+    NoCuda {
+        #[serde(rename = "why")]
+        reason: String,
+    },
     /// CUDA failed to initialize with one of the [`HOST_ERRORS`].
-    CudaNotReady { why: String },
+    CudaNotReady {
+        #[serde(rename = "why")]
+        reason: String,
+    },
     /// CUDA initialized, which is all that a probe tests.
     CudaStarted,
     /// The test could not run, which implies nothing about the device.
-    Unchecked { why: String },
+    Unchecked {
+        #[serde(rename = "why")]
+        reason: String,
+    },
 }
 
 /// Tests the visible device and writes the result to stdout.
 pub(crate) fn serve(library: Option<&Path>, is_probe: bool) {
     std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
-        helper::die();
+        helper::kill_self();
     });
-    let found = match Cuda::open(library) {
+
+    let result = match Cuda::open(library) {
         Ok(cuda) => check(&cuda, is_probe),
-        Err(error) => SelfTestResult::Unchecked { why: format!("CUDA is unavailable ({error})") },
+        Err(error) => {
+            SelfTestResult::Unchecked { reason: format!("CUDA is unavailable ({error})") }
+        }
     };
-    if let Ok(line) = serde_json::to_vec(&found) {
+    if let Ok(line) = serde_json::to_vec(&result) {
         let _ = std::io::stdout().lock().write_all(&line);
     }
 }
 
 fn check(cuda: &Cuda, is_probe: bool) -> SelfTestResult {
-    match cuda.start() {
-        Err(refused) if HOST_ERRORS.contains(&refused.code) => {
-            return SelfTestResult::CudaNotReady { why: refused.to_string() };
+    match cuda.init() {
+        Err(failure) if HOST_ERRORS.contains(&failure.code) => {
+            return SelfTestResult::CudaNotReady { reason: failure.to_string() };
         }
-        Err(refused) => return SelfTestResult::NoCuda { why: refused.to_string() },
+        Err(failure) => return SelfTestResult::NoCuda { reason: failure.to_string() },
         Ok(()) if is_probe => return SelfTestResult::CudaStarted,
         Ok(()) => {}
     }
-    run_device_self_test(cuda).unwrap_or_else(|refused| match is_cuda_device_fault(refused.code) {
-        true => SelfTestResult::Failed { why: refused.to_string() },
-        false => SelfTestResult::Unchecked { why: refused.to_string() },
+
+    run_device_self_test(cuda).unwrap_or_else(|failure| {
+        let reason = failure.to_string();
+        if is_cuda_device_fault(failure.code) {
+            SelfTestResult::Failed { reason }
+        } else {
+            SelfTestResult::Unchecked { reason }
+        }
     })
 }
 
@@ -89,46 +113,53 @@ fn is_cuda_device_fault(code: i32) -> bool {
 }
 
 fn run_device_self_test(cuda: &Cuda) -> Result<SelfTestResult, CudaError> {
-    cuda.begin()?;
-    let memory = cuda.allocate(BYTES)?;
-    let (sent, back) = (cuda.allocate_host(BYTES)?, cuda.allocate_host(BYTES)?);
+    cuda.activate_context()?;
+    let memory = cuda.allocate(BUFFER_BYTES)?;
+    let (sent, received) = (cuda.allocate_host(BUFFER_BYTES)?, cuda.allocate_host(BUFFER_BYTES)?);
     for (word, number) in sent.chunks_exact_mut(4).zip(0_u32..) {
         word.copy_from_slice(&number.wrapping_mul(2_654_435_761).to_le_bytes());
     }
+
     let mut fastest = Duration::MAX;
-    for _ in 0..COPIES {
-        let begun = Instant::now();
+    for _ in 0..TIMED_COPIES {
+        let started = Instant::now();
         cuda.upload(sent, &memory)?;
-        fastest = fastest.min(begun.elapsed());
+        fastest = fastest.min(started.elapsed());
     }
-    cuda.download(&memory, back)?;
-    if sent != back {
+    cuda.download(&memory, received)?;
+    if sent != received {
         return Ok(SelfTestResult::Wrong {
-            what: "data copied to the device came back corrupted".into(),
+            detail: "data copied to the device came back corrupted".into(),
         });
     }
-    let sums = cuda.sums()?;
-    for _ in 0..RUNS {
-        cuda.run(&sums, &memory, ROUNDS)?;
+
+    let kernel = cuda.load_kernel()?;
+    for _ in 0..LAUNCHES {
+        cuda.run(&kernel, &memory, ROUNDS)?;
     }
-    cuda.download(&memory, back)?;
-    let right: Vec<u8> = (0..LANES).flat_map(|lane| sum(lane, ROUNDS).to_le_bytes()).collect();
-    let wrong = back.chunks_exact(right.len()).filter(|part| *part != right).count();
-    if wrong > 0 {
-        let all = BYTES / right.len();
-        return Ok(SelfTestResult::Wrong { what: format!("{wrong} of {all} sums were wrong") });
+    cuda.download(&memory, received)?;
+    let expected: Vec<u8> =
+        (0..LANES).flat_map(|lane| expected_result(lane, ROUNDS).to_le_bytes()).collect();
+    let wrong_blocks =
+        received.chunks_exact(expected.len()).filter(|block| *block != expected).count();
+    if wrong_blocks > 0 {
+        let blocks = BUFFER_BYTES / expected.len();
+        return Ok(SelfTestResult::Wrong {
+            detail: format!("{wrong_blocks} of {blocks} sums were wrong"),
+        });
     }
-    let per_second = BYTES as f64 / fastest.as_secs_f64().max(1e-9);
-    Ok(SelfTestResult::Right { copied_per_second: per_second as u64 })
+
+    let per_second = BUFFER_BYTES as f64 / fastest.as_secs_f64().max(1e-9);
+    Ok(SelfTestResult::Passed { copied_per_second: per_second as u64 })
 }
 
 /// Computes the expected result of one kernel thread. It uses integer and floating-point operations
 /// whose results are exactly specified.
-fn sum(lane: u32, rounds: u32) -> u32 {
-    let (mut whole, mut fraction) = (lane, lane as f32);
+fn expected_result(lane: u32, rounds: u32) -> u32 {
+    let (mut integer, mut float) = (lane, lane as f32);
     for _ in 0..rounds {
-        whole = whole.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        fraction = fraction.mul_add(0.5, f32::from_bits((whole >> 9) | 0x3f80_0000));
+        integer = integer.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        float = float.mul_add(0.5, f32::from_bits((integer >> 9) | 0x3f80_0000));
     }
-    whole ^ fraction.to_bits()
+    integer ^ float.to_bits()
 }

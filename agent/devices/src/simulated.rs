@@ -31,7 +31,7 @@ struct SimulatedDevice {
     /// Phase of the ripple in radians, so that devices do not oscillate in step.
     phase: f64,
     /// The fraction of device memory that a worker uses.
-    appetite: f64,
+    memory_fraction: f64,
 }
 
 impl SimulatedDevices {
@@ -39,12 +39,12 @@ impl SimulatedDevices {
         let devices = (0..count)
             .map(|index| {
                 let seed = Digest::of(format!("{node}/{index}").as_bytes());
-                let unit = |byte: u8| f64::from(byte) / 256.0;
+                let fraction = |byte: u8| f64::from(byte) / 256.0;
                 let [first, second, ..] = *seed.as_bytes();
                 SimulatedDevice {
                     uuid: format!("SIM-{}-{index}", seed.short()),
-                    phase: unit(first) * std::f64::consts::TAU,
-                    appetite: 0.5 + 0.3 * unit(second),
+                    phase: fraction(first) * std::f64::consts::TAU,
+                    memory_fraction: 0.5 + 0.3 * fraction(second),
                 }
             })
             .collect();
@@ -52,12 +52,12 @@ impl SimulatedDevices {
     }
 
     /// Returns all devices, each with a sample.
-    pub(crate) fn look(
+    pub(crate) fn poll(
         &self,
         at: TimestampMs,
         holders: &DeviceHolders,
     ) -> Vec<(DeviceInfo, DeviceSample)> {
-        let seen = (0..).zip(&self.devices).map(|(index, device)| {
+        let polled = (0..).zip(&self.devices).map(|(index, device)| {
             let info = DeviceInfo {
                 index,
                 uuid: device.uuid.clone(),
@@ -66,14 +66,17 @@ impl SimulatedDevices {
                 simulated: true,
                 ..DeviceInfo::default()
             };
-            let held_ms = holders.of(&device.uuid).first().map(|holder| at.since(holder.since).0);
+
+            let held_ms =
+                holders.on_device(&device.uuid).first().map(|holder| at.since(holder.since).0);
             // Workers fill only their shares of the memory.
-            let part =
+            let held_thousandths =
                 held_ms.map_or(WHOLE_GPU, |_| holders.thousandths(&device.uuid).min(WHOLE_GPU));
-            let memory = ByteSize(self.memory.0 * u64::from(part) / u64::from(WHOLE_GPU));
+            let memory =
+                ByteSize(self.memory.0 * u64::from(held_thousandths) / u64::from(WHOLE_GPU));
             (info, device.sample(at, held_ms, memory))
         });
-        seen.collect()
+        polled.collect()
     }
 }
 
@@ -82,9 +85,11 @@ impl SimulatedDevice {
         let held_s = held_ms.map(|ms| ms as f64 / 1_000.0);
         let ripple = (at.get() as f64 / 1_000.0 * 0.7 + self.phase).sin();
         let utilization = held_s.map_or(0.0, |_| 0.94 + 0.05 * ripple);
-        let filled = held_s.map_or(0.0, |s| (s / FILL_S).min(1.0) * self.appetite);
-        let warmth = held_s.map_or(0.0, |s| 1.0 - (-s / WARM_UP_S).exp());
+        let filled =
+            held_s.map_or(0.0, |seconds| (seconds / FILL_S).min(1.0) * self.memory_fraction);
+        let warmth = held_s.map_or(0.0, |seconds| 1.0 - (-seconds / WARM_UP_S).exp());
         let used = memory.get() as f64 * (0.01 + filled);
+
         DeviceSample {
             uuid: self.uuid.clone(),
             at,
@@ -116,7 +121,7 @@ mod tests {
         assert_eq!(reading(5_000, None), reading(5_000, None));
         assert_ne!(reading(5_000, None), reading(6_000, None));
         assert_eq!(
-            one().look(TimestampMs(5_000), &DeviceHolders::default())[0].1,
+            one().poll(TimestampMs(5_000), &DeviceHolders::default())[0].1,
             reading(5_000, None)
         );
     }

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::DeviceSample;
 
 /// Maximum number of time buckets in the utilization history.
-const PARTS_MAX: usize = 64;
+const BUCKETS_MAX: usize = 64;
 /// Minimum bucket length, chosen so that every bucket contains a sample.
-const PART_MS_MIN: u64 = 2_000;
+const BUCKET_MS_MIN: u64 = 2_000;
 /// A longer interval between two samples counts as unobserved.
 const GAP_MS_MAX: u64 = 30_000;
 
@@ -43,8 +43,8 @@ pub struct WorkerDeviceUsage(pub(crate) BTreeMap<String, UsageAccumulator>);
 impl WorkerDeviceUsage {
     /// Returns a summary for each device that has been sampled.
     pub fn sums(&self) -> Vec<DeviceUse> {
-        let read = self.0.iter().filter(|(_, usage)| usage.last.is_some());
-        read.map(|(uuid, usage)| usage.sum(uuid)).collect()
+        let sampled = self.0.iter().filter(|(_, usage)| usage.last.is_some());
+        sampled.map(|(uuid, usage)| usage.summary(uuid)).collect()
     }
 }
 
@@ -55,13 +55,17 @@ pub(crate) struct UsageAccumulator {
     since: TimestampMs,
     /// The time and energy counter of the last sample.
     last: Option<(TimestampMs, Option<f64>)>,
-    unread_ms: u64,
+    #[serde(rename = "unread_ms")]
+    unsampled_ms: u64,
     memory_peak: Option<ByteSize>,
     energy_joules: Option<f64>,
-    slowed_ms: Option<u64>,
-    /// Busy and observed milliseconds for each bucket. All buckets are `part_ms` long.
-    parts: Vec<(f64, f64)>,
-    part_ms: u64,
+    #[serde(rename = "slowed_ms")]
+    throttled_ms: Option<u64>,
+    /// Busy and observed milliseconds for each bucket. All buckets are `bucket_ms` long.
+    #[serde(rename = "parts")]
+    buckets: Vec<(f64, f64)>,
+    #[serde(rename = "part_ms")]
+    bucket_ms: u64,
 }
 
 impl UsageAccumulator {
@@ -78,63 +82,69 @@ impl UsageAccumulator {
     /// Adds a sample. Samples must arrive in time order.
     pub(crate) fn add(&mut self, sample: &DeviceSample) {
         self.add_memory(sample.memory_used);
-        let before = self.last.replace((sample.at, sample.energy_joules));
-        let ms = sample.at.since(before.map_or(self.since, |(at, _)| at)).0;
-        let is_gap = ms > GAP_MS_MAX;
+        let previous = self.last.replace((sample.at, sample.energy_joules));
+        let interval_ms = sample.at.since(previous.map_or(self.since, |(at, _)| at)).0;
+        let is_gap = interval_ms > GAP_MS_MAX;
         if is_gap {
-            self.unread_ms += ms;
+            self.unsampled_ms += interval_ms;
         }
-        let Some((_, energy_before)) = before else { return };
+
+        let Some((_, energy_before)) = previous else { return };
         // The energy counter keeps running between samples and restarts when the driver is
         // reloaded. Without a usable counter, integrate power over time.
-        let counted = energy_before.zip(sample.energy_joules).map(|(was, is)| is - was);
-        let watts = sample.power_watts.filter(|_| !is_gap);
-        let drawn = || watts.map(|watts| watts * ms as f64 / 1_000.0);
-        if let Some(joules) = counted.filter(|joules| *joules >= 0.0).or_else(drawn) {
+        let from_counter = energy_before.zip(sample.energy_joules).map(|(start, end)| end - start);
+        let watts = if is_gap { None } else { sample.power_watts };
+        let from_power = || watts.map(|watts| watts * interval_ms as f64 / 1_000.0);
+        if let Some(joules) = from_counter.filter(|joules| *joules >= 0.0).or_else(from_power) {
             *self.energy_joules.get_or_insert(0.0) += joules;
         }
+
         if is_gap {
             return;
         }
-        if let Some(slowed) = &sample.slowed {
-            *self.slowed_ms.get_or_insert(0) += if slowed.is_empty() { 0 } else { ms };
+        if let Some(reasons) = &sample.slowed {
+            *self.throttled_ms.get_or_insert(0) += if reasons.is_empty() { 0 } else { interval_ms };
         }
         if let Some(ratio) = sample.utilization_ratio {
-            self.add_busy(sample.at.since(self.since).0, ratio, ms as f64);
+            self.add_busy(sample.at.since(self.since).0, ratio, interval_ms as f64);
         }
     }
 
-    fn add_busy(&mut self, since_ms: u64, ratio: f64, ms: f64) {
-        self.part_ms = self.part_ms.max(PART_MS_MIN);
-        while since_ms / self.part_ms >= PARTS_MAX as u64 {
-            let pairs = self.parts.chunks(2);
+    fn add_busy(&mut self, offset_ms: u64, ratio: f64, interval_ms: f64) {
+        self.bucket_ms = self.bucket_ms.max(BUCKET_MS_MIN);
+        while offset_ms / self.bucket_ms >= BUCKETS_MAX as u64 {
+            let pairs = self.buckets.chunks(2);
             let sum = |pair: &[(f64, f64)]| {
-                pair.iter().fold((0.0, 0.0), |all, one| (all.0 + one.0, all.1 + one.1))
+                pair.iter()
+                    .fold((0.0, 0.0), |total, bucket| (total.0 + bucket.0, total.1 + bucket.1))
             };
-            self.parts = pairs.map(sum).collect();
-            self.part_ms *= 2;
+            self.buckets = pairs.map(sum).collect();
+            self.bucket_ms *= 2;
         }
-        let at = usize::try_from(since_ms / self.part_ms).unwrap_or(PARTS_MAX - 1);
-        if self.parts.len() <= at {
-            self.parts.resize(at + 1, (0.0, 0.0));
+
+        let index = usize::try_from(offset_ms / self.bucket_ms).unwrap_or(BUCKETS_MAX - 1);
+        if self.buckets.len() <= index {
+            self.buckets.resize(index + 1, (0.0, 0.0));
         }
-        self.parts[at].0 += ratio * ms;
-        self.parts[at].1 += ms;
+        self.buckets[index].0 += ratio * interval_ms;
+        self.buckets[index].1 += interval_ms;
     }
 
-    fn sum(&self, uuid: &str) -> DeviceUse {
-        let (busy, all) =
-            self.parts.iter().fold((0.0, 0.0), |sum, part| (sum.0 + part.0, sum.1 + part.1));
-        let ratio = |(busy, all): &(f64, f64)| (*all > 0.0).then(|| busy / all);
+    fn summary(&self, uuid: &str) -> DeviceUse {
+        let (busy, observed) = self
+            .buckets
+            .iter()
+            .fold((0.0, 0.0), |sum, bucket| (sum.0 + bucket.0, sum.1 + bucket.1));
+        let ratio = |(busy, observed): &(f64, f64)| (*observed > 0.0).then(|| busy / observed);
         DeviceUse {
             uuid: uuid.to_owned(),
             time: self.last.map_or(DurationMs::ZERO, |(at, _)| at.since(self.since)),
-            unread: DurationMs(self.unread_ms),
-            utilization_ratio: ratio(&(busy, all)),
-            utilization_parts: self.parts.iter().map(ratio).collect(),
+            unread: DurationMs(self.unsampled_ms),
+            utilization_ratio: ratio(&(busy, observed)),
+            utilization_parts: self.buckets.iter().map(ratio).collect(),
             memory_peak: self.memory_peak,
             energy_joules: self.energy_joules,
-            slowed: self.slowed_ms.map(DurationMs),
+            slowed: self.throttled_ms.map(DurationMs),
         }
     }
 }
@@ -158,15 +168,15 @@ mod tests {
                 ..DeviceSample::default()
             });
         }
-        let sum = usage.sum("GPU-1");
+        let sum = usage.summary("GPU-1");
         assert_eq!((sum.time, sum.unread), (DurationMs(WEEK * 1_000), DurationMs::ZERO));
         let ratio = sum.utilization_ratio.expect("told");
         assert!((ratio - 0.5).abs() < 0.001, "{ratio}");
-        let parts: Vec<f64> = sum.utilization_parts.iter().flatten().copied().collect();
-        assert_eq!(parts.len(), sum.utilization_parts.len(), "each is known");
-        assert!((32..=PARTS_MAX).contains(&parts.len()), "{}", parts.len());
-        assert!(parts[..parts.len() / 2 - 1].iter().all(|part| *part < 0.01), "{parts:?}");
-        assert!(parts[parts.len() / 2 + 1..].iter().all(|part| *part > 0.99), "{parts:?}");
+        let buckets: Vec<f64> = sum.utilization_parts.iter().flatten().copied().collect();
+        assert_eq!(buckets.len(), sum.utilization_parts.len(), "each is known");
+        assert!((32..=BUCKETS_MAX).contains(&buckets.len()), "{}", buckets.len());
+        assert!(buckets[..buckets.len() / 2 - 1].iter().all(|part| *part < 0.01), "{buckets:?}");
+        assert!(buckets[buckets.len() / 2 + 1..].iter().all(|part| *part > 0.99), "{buckets:?}");
         assert_eq!(sum.memory_peak, Some(ByteSize(9)));
         assert!((sum.energy_joules.expect("told") - WEEK as f64 * 300.0).abs() < 1.0);
         assert_eq!(sum.slowed, Some(DurationMs(WEEK / 4 * 1_000)));
@@ -182,12 +192,12 @@ mod tests {
         let mut usage = UsageAccumulator::since(TimestampMs(1_000));
         usage.add(&at(1_000, None));
         usage.add(&at(2_000, None));
-        let sum = usage.sum("GPU-1");
+        let sum = usage.summary("GPU-1");
         assert_eq!((sum.energy_joules, sum.utilization_ratio, sum.slowed), (None, None, None));
         usage.add(&at(3_000, Some(200.0)));
         usage.add(&at(603_000, Some(200.0)));
         usage.add(&at(604_000, Some(100.0)));
-        let sum = usage.sum("GPU-1");
+        let sum = usage.summary("GPU-1");
         assert_eq!((sum.energy_joules, sum.unread), (Some(300.0), DurationMs(600_000)));
     }
 
@@ -213,13 +223,13 @@ mod tests {
         assert_eq!((sum.time, sum.unread), (DurationMs(3 * HOUR), DurationMs(HOUR)));
         assert!((sum.energy_joules.expect("told") - 3.0 * 360_000.0).abs() < 1.0, "{sum:?}");
         assert_eq!(sum.utilization_ratio, Some(1.0), "it worked whenever it was read");
-        let parts = &sum.utilization_parts;
-        assert!(parts.contains(&None) && parts.iter().flatten().all(|part| *part > 0.99));
+        let buckets = &sum.utilization_parts;
+        assert!(buckets.contains(&None) && buckets.iter().flatten().all(|part| *part > 0.99));
 
         // An accumulator without earlier state reports that time as unobserved.
         let mut anew = UsageAccumulator::since(TimestampMs(0));
         (2 * HOUR..=3 * HOUR).step_by(1_000).for_each(|ms| anew.add(&at(ms)));
-        let sum = anew.sum("GPU-1");
+        let sum = anew.summary("GPU-1");
         assert_eq!((sum.time, sum.unread), (DurationMs(3 * HOUR), DurationMs(2 * HOUR)));
     }
 }

@@ -10,9 +10,9 @@ use runyard_types::{DurationMs, TimestampMs};
 use crate::DeviceSample;
 
 /// Number of equal buckets per window, not counting the current partial one.
-const PARTS: u64 = 30;
+const BUCKETS: u64 = 30;
 /// Minimum fraction of the window that must have been observed to report a value.
-const KNOWN_MIN: f64 = 0.9;
+const OBSERVED_MIN: f64 = 0.9;
 /// A longer interval between two samples counts as unobserved.
 const GAP_MS_MAX: u64 = 10_000;
 
@@ -20,54 +20,67 @@ const GAP_MS_MAX: u64 = 10_000;
 #[derive(Debug, Clone)]
 pub struct UtilizationWindow {
     span: DurationMs,
-    first: Option<TimestampMs>,
-    last: TimestampMs,
-    parts: VecDeque<UtilizationBucket>,
+    first_sample_at: Option<TimestampMs>,
+    last_sample_at: TimestampMs,
+    buckets: VecDeque<UtilizationBucket>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct UtilizationBucket {
     number: u64,
     busy_ms: f64,
-    known_ms: f64,
+    observed_ms: f64,
 }
 
 impl UtilizationWindow {
     /// Creates an empty window of length `span`.
     pub fn new(span: DurationMs) -> Self {
-        Self { span, first: None, last: TimestampMs(0), parts: VecDeque::new() }
+        Self {
+            span,
+            first_sample_at: None,
+            last_sample_at: TimestampMs(0),
+            buckets: VecDeque::new(),
+        }
     }
 
     /// Adds a sample, unless it is no newer than the last one.
     pub fn add(&mut self, sample: &DeviceSample) {
-        if sample.at <= self.last {
+        if sample.at <= self.last_sample_at {
             return;
         }
-        let gap_ms = sample.at.since(self.last).0;
-        self.last = sample.at;
-        let first = *self.first.get_or_insert(sample.at);
-        let number = sample.at.since(first).0 / (self.span.0 / PARTS).max(1);
-        while self.parts.front().is_some_and(|part| part.number + PARTS < number) {
-            self.parts.pop_front();
+
+        let gap_ms = sample.at.since(self.last_sample_at).0;
+        self.last_sample_at = sample.at;
+        let first_sample_at = *self.first_sample_at.get_or_insert(sample.at);
+        let number = sample.at.since(first_sample_at).0 / (self.span.0 / BUCKETS).max(1);
+        while self.buckets.front().is_some_and(|bucket| bucket.number + BUCKETS < number) {
+            self.buckets.pop_front();
         }
-        let Some(ratio) = sample.utilization_ratio.filter(|_| gap_ms <= GAP_MS_MAX) else { return };
-        if self.parts.back().is_none_or(|part| part.number < number) {
-            self.parts.push_back(UtilizationBucket { number, ..UtilizationBucket::default() });
+
+        let Some(ratio) = sample.utilization_ratio else { return };
+        if gap_ms > GAP_MS_MAX {
+            return;
         }
-        if let Some(part) = self.parts.back_mut() {
-            part.busy_ms += ratio * gap_ms as f64;
-            part.known_ms += gap_ms as f64;
+
+        if self.buckets.back().is_none_or(|bucket| bucket.number < number) {
+            self.buckets.push_back(UtilizationBucket { number, ..UtilizationBucket::default() });
+        }
+        if let Some(bucket) = self.buckets.back_mut() {
+            bucket.busy_ms += ratio * gap_ms as f64;
+            bucket.observed_ms += gap_ms as f64;
         }
     }
 
     /// Returns the fraction of the window in which a kernel was running, from 0 to 1. Returns
     /// `None` until one full window has elapsed, or if too little of it was observed.
     pub fn busy(&self) -> Option<f64> {
-        let is_over = self.first.is_some_and(|first| self.last.since(first) >= self.span);
-        let sum = |read: fn(&UtilizationBucket) -> f64| self.parts.iter().map(read).sum::<f64>();
-        let known_ms = sum(|part| part.known_ms);
-        let is_known = is_over && known_ms >= KNOWN_MIN * self.span.0 as f64;
-        is_known.then(|| sum(|part| part.busy_ms) / known_ms)
+        let has_elapsed = self
+            .first_sample_at
+            .is_some_and(|first_sample_at| self.last_sample_at.since(first_sample_at) >= self.span);
+        let sum = |read: fn(&UtilizationBucket) -> f64| self.buckets.iter().map(read).sum::<f64>();
+        let observed_ms = sum(|bucket| bucket.observed_ms);
+        let is_known = has_elapsed && observed_ms >= OBSERVED_MIN * self.span.0 as f64;
+        is_known.then(|| sum(|bucket| bucket.busy_ms) / observed_ms)
     }
 }
 
@@ -101,7 +114,7 @@ mod tests {
         let busy = read(begins).busy().expect("known");
         assert!((0.45..=0.55).contains(&busy), "{busy}");
         let long = read(seconds(Some(0.5), 100 * SPAN));
-        assert!(long.parts.len() as u64 <= PARTS + 1, "{}", long.parts.len());
+        assert!(long.buckets.len() as u64 <= BUCKETS + 1, "{}", long.buckets.len());
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Turns a driver counter that wraps around into a running total.
 
 /// The running total of a counter that may be only 32 bits wide, such as NVML's PCIe byte counts.
-/// Whole turns of the counter between two readings cannot be seen, so the total is a lower bound.
+/// Full wraps between two readings cannot be seen, so the total is a lower bound.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct WrappingCounter {
     last: u64,
@@ -11,14 +11,14 @@ pub(crate) struct WrappingCounter {
 impl WrappingCounter {
     /// Takes the next reading and returns the total, which never decreases.
     pub(crate) fn advance(&mut self, reading: u64) -> u64 {
-        const TURN: u64 = 1 << 32;
-        let more = match reading.checked_sub(self.last) {
-            Some(more) => more,
-            None if self.last < TURN => TURN - self.last + reading,
+        const MODULUS: u64 = 1 << 32;
+        let increase = match reading.checked_sub(self.last) {
+            Some(increase) => increase,
+            None if self.last < MODULUS => MODULUS - self.last + reading,
             // A wider counter has restarted.
             None => reading,
         };
-        (self.last, self.total) = (reading, self.total.saturating_add(more));
+        (self.last, self.total) = (reading, self.total.saturating_add(increase));
         self.total
     }
 }

@@ -6,8 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{DeviceManager, MonitorShared, now};
+use super::DeviceManager;
 use crate::check::DeviceChecker;
+use crate::clock::now;
+use crate::monitor_state::MonitorShared;
 
 /// Upper bound on one wait of the probe thread. Every poll wakes it anyway.
 const IDLE_WAIT: Duration = Duration::from_secs(3_600);
@@ -18,21 +20,22 @@ impl DeviceManager {
     /// the driver hangs.
     pub fn probe_cuda(&self, uuids: &[String]) {
         let real: Vec<_> = uuids.iter().filter(|uuid| !self.is_simulated(uuid)).cloned().collect();
-        probe(&self.inner, &self.cuda_prober, &real);
+        probe(&self.shared, &self.cuda_prober, &real);
     }
 
     /// Starts the thread that probes new devices, and those on which CUDA is not ready.
     pub(super) fn start_cuda_probes(&self) -> std::io::Result<()> {
-        let (shared, prober) = (Arc::clone(&self.inner), Arc::clone(&self.cuda_prober));
+        let (shared, prober) = (Arc::clone(&self.shared), Arc::clone(&self.cuda_prober));
         let run = move || {
             loop {
-                let state = shared.until(IDLE_WAIT, |state| {
-                    state.closed || !state.known.due_cuda_probes().is_empty()
+                let state = shared.wait_until(IDLE_WAIT, |state| {
+                    state.is_closed || !state.registry.due_cuda_probes().is_empty()
                 });
-                if state.closed {
+                if state.is_closed {
                     return;
                 }
-                let due = state.known.due_cuda_probes();
+
+                let due = state.registry.due_cuda_probes();
                 drop(state);
                 probe(&shared, &prober, &due);
             }
@@ -44,10 +47,11 @@ impl DeviceManager {
 /// Probes the devices in parallel and records the outcomes. The next poll persists them.
 fn probe(shared: &MonitorShared, prober: &DeviceChecker, uuids: &[String]) {
     let probe_one = |uuid: &str| {
-        let outcome = prober.check(uuid, || shared.lock().closed);
+        let outcome = prober.check(uuid, || shared.lock().is_closed);
         tracing::debug!(uuid, ?outcome, "CUDA probe finished");
-        shared.told(|known| known.cuda_probed(uuid, outcome, now()));
+        shared.apply_event(|registry| registry.record_cuda_probe(uuid, outcome, now()));
     };
+
     std::thread::scope(|scope| {
         for uuid in uuids {
             let probe_one = &probe_one;

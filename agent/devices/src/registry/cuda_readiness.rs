@@ -15,51 +15,58 @@ const POLLS_PER_RETRY: u32 = 5;
 impl DeviceRegistry {
     /// Returns whether a device must still be probed before it is offered.
     pub(super) fn lacks_cuda_probe(&self, info: &DeviceInfo) -> bool {
-        self.cuda_probes.as_ref().is_some_and(|probes| !probes.contains_key(info.hardware()))
+        self.cuda_probes.as_ref().is_some_and(|probes| !probes.contains_key(info.physical_uuid()))
     }
 
     /// Returns the UUIDs of the devices to probe now. One MIG instance stands for its whole device.
     pub(crate) fn due_cuda_probes(&self) -> Vec<String> {
         let Some(probes) = &self.cuda_probes else { return Vec::new() };
         let is_due = |info: &DeviceInfo| {
-            let record = self.records.get(info.hardware());
-            let signs = record.map(HealthRecord::signs).unwrap_or_default();
+            let record = self.records.get(info.physical_uuid());
+            let symptoms = record.map(HealthRecord::symptoms).unwrap_or_default();
             // A probe of a lost or broken device could hang, and would not make it available.
-            let is_broken = signs.iter().map(|sign| sign.rule()).any(|rule| {
+            let is_broken = symptoms.iter().map(|symptom| symptom.rule()).any(|rule| {
                 rule.action > HealthAction::Warn
                     && matches!(rule.until, ClearCondition::Gone | ClearCondition::Reset)
             });
-            let is_retried = |last: &u32| {
-                signs.contains(&Symptom::CudaNotReady)
-                    && self.looks.saturating_sub(*last) >= POLLS_PER_RETRY
+            let is_retry_due = |last_probe: &u32| {
+                symptoms.contains(&Symptom::CudaNotReady)
+                    && self.poll_count.saturating_sub(*last_probe) >= POLLS_PER_RETRY
             };
-            !is_broken && probes.get(info.hardware()).is_none_or(is_retried)
+            !is_broken && probes.get(info.physical_uuid()).is_none_or(is_retry_due)
         };
-        let mut seen = BTreeSet::new();
-        let read =
+
+        let mut covered = BTreeSet::new();
+        let sampled =
             self.devices.iter().filter(|(info, sample)| !info.divided && sample.at.get() > 0);
-        let due = read.filter(|(info, _)| is_due(info) && seen.insert(info.hardware().to_owned()));
+        let due = sampled
+            .filter(|(info, _)| is_due(info) && covered.insert(info.physical_uuid().to_owned()));
         due.map(|(info, _)| info.uuid.clone()).collect()
     }
 
     /// Records the outcome of a CUDA probe. A probe that could not run changes no symptom.
-    pub(crate) fn cuda_probed(&mut self, uuid: &str, outcome: CheckOutcome, at: TimestampMs) {
+    pub(crate) fn record_cuda_probe(&mut self, uuid: &str, outcome: CheckOutcome, at: TimestampMs) {
         let Some((info, _)) = self.devices.iter().find(|(info, _)| info.uuid == uuid) else {
             return;
         };
         if let Some(probes) = &mut self.cuda_probes {
-            probes.insert(info.hardware().to_owned(), self.looks);
+            probes.insert(info.physical_uuid().to_owned(), self.poll_count);
         }
-        let CheckOutcome::Done { sign, .. } = outcome else { return };
-        let record = self.records.entry(info.hardware().to_owned()).or_default();
-        // Noting the symptom afresh also excuses a worker that was placed after it was first seen.
+
+        let CheckOutcome::Done { sign: symptom, .. } = outcome else { return };
+        let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
+        // Recording the symptom again also excuses a worker placed after it was first seen.
         record.clear(&[Symptom::CudaNotReady, Symptom::NoCuda]);
-        match sign {
+        match symptom {
             // Further probes clear this, even if self-tests are disabled.
-            Some((Symptom::CheckHangs, took)) => {
-                record.note(Symptom::CudaNotReady, at, &format!("initialization timed out {took}"));
+            Some((Symptom::CheckHangs, detail)) => {
+                record.note(
+                    Symptom::CudaNotReady,
+                    at,
+                    &format!("initialization timed out {detail}"),
+                );
             }
-            Some((sign, detail)) => record.note(sign, at, &detail),
+            Some((symptom, detail)) => record.note(symptom, at, &detail),
             None => {}
         }
     }
@@ -80,7 +87,7 @@ mod tests {
         let info =
             DeviceInfo { uuid: uuid.clone(), memory: Some(ByteSize(1)), ..Default::default() };
         let sample = DeviceSample { uuid, at, ..DeviceSample::default() };
-        registry.take(vec![(info, sample)], DeviceOccupants::new(), at);
+        registry.apply_poll(vec![(info, sample)], DeviceOccupants::new(), at);
     }
 
     #[test]
@@ -91,10 +98,14 @@ mod tests {
         poll(&mut registry, 1_000);
         assert!(matches!(health(&registry), HealthStatus::Busy(_)));
         assert_eq!(registry.due_cuda_probes(), ["a"]);
-        registry.cuda_probed("a", CheckOutcome::Unknown("no library".into()), TimestampMs(1_000));
+        registry.record_cuda_probe(
+            "a",
+            CheckOutcome::Unknown("no library".into()),
+            TimestampMs(1_000),
+        );
         assert_eq!((health(&registry), registry.due_cuda_probes().len()), (HealthStatus::Ok, 0));
 
-        registry.silent("unloaded", TimestampMs(2_000));
+        registry.record_unresponsive("unloaded", TimestampMs(2_000));
         assert_eq!(registry.due_cuda_probes().len(), 0, "the probe could hang");
         poll(&mut registry, 60_000);
         assert!(matches!(health(&registry), HealthStatus::Busy(_)));

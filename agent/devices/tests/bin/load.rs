@@ -25,13 +25,13 @@ pub(crate) fn run(library: Option<&Path>) -> Result<(), Box<dyn Error>> {
         std::process::exit(0);
     });
     let cuda = Cuda::open(library)?;
-    cuda.start()?;
-    cuda.begin()?;
-    let (memory, sums) = (cuda.allocate(MEMORY_BYTES)?, cuda.sums()?);
+    cuda.init()?;
+    cuda.activate_context()?;
+    let (memory, kernel) = (cuda.allocate(MEMORY_BYTES)?, cuda.load_kernel()?);
     let copied = cuda.allocate_host(COPIED_BYTES)?;
     let mut work = || {
         cuda.upload(copied, &memory)?;
-        cuda.run(&sums, &memory, ROUNDS)?;
+        cuda.run(&kernel, &memory, ROUNDS)?;
         cuda.download(&memory, copied)
     };
     work()?;

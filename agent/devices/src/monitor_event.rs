@@ -1,0 +1,16 @@
+//! The messages that wake the monitor thread.
+
+use crate::helper::HelperMessage;
+
+/// A message to the monitor thread.
+#[derive(Debug)]
+pub(crate) enum MonitorEvent {
+    /// Requests an immediate poll.
+    PollNow,
+    /// A message from the helper with the given ID.
+    HelperMessage(u32, HelperMessage),
+    /// The helper with the given ID has exited.
+    HelperExited(u32),
+    /// The `DeviceManager` was dropped.
+    Stop,
+}
