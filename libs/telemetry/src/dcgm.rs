@@ -54,9 +54,9 @@ const FIELDS: [DcgmField; 21] = [
         gpu.sample.memory_used_bytes.map(|used| used as f64 / MIB)
     }),
     ("DCGM_FI_DEV_FB_FREE", false, "Free device memory, in MiB.", |gpu| {
-        let (all, used) = gpu.memory_bytes().zip(gpu.sample.memory_used_bytes)?;
+        let (total, used) = gpu.memory_bytes().zip(gpu.sample.memory_used_bytes)?;
         let reserved = gpu.sample.memory_reserved_bytes.unwrap_or(0);
-        Some(all.saturating_sub(used).saturating_sub(reserved) as f64 / MIB)
+        Some(total.saturating_sub(used).saturating_sub(reserved) as f64 / MIB)
     }),
     ("DCGM_FI_DEV_FB_RESERVED", false, "Device memory reserved by the driver, in MiB.", |gpu| {
         gpu.sample.memory_reserved_bytes.map(|reserved| reserved as f64 / MIB)
@@ -93,8 +93,9 @@ const FIELDS: [DcgmField; 21] = [
         true,
         "Memory rows remapped because of correctable errors.",
         |gpu| {
-            let (all, bad) = gpu.sample.rows_remapped.zip(gpu.sample.rows_remapped_uncorrected)?;
-            Some(f64::from(all.saturating_sub(bad)))
+            let (total, uncorrectable) =
+                gpu.sample.rows_remapped.zip(gpu.sample.rows_remapped_uncorrected)?;
+            Some(f64::from(total.saturating_sub(uncorrectable)))
         },
     ),
     ("DCGM_FI_DEV_ROW_REMAP_FAILURE", false, "1 if remapping a memory row failed.", |gpu| {
@@ -110,10 +111,11 @@ const FIELDS: [DcgmField; 21] = [
 
 /// Writes the DCGM metric families for whole GPUs. MIG instances are skipped, because dcgm-exporter
 /// labels them differently.
-pub fn dcgm(seen: &[GpuMetrics], all: &mut PrometheusEncoder) {
+pub fn dcgm(gpus: &[GpuMetrics], encoder: &mut PrometheusEncoder) {
     for (name, is_counter, help, read) in FIELDS {
-        let mut family = if is_counter { all.counter(name, help) } else { all.gauge(name, help) };
-        for gpu in seen.iter().filter(|gpu| gpu.device.slice_of.is_empty()) {
+        let mut family =
+            if is_counter { encoder.counter(name, help) } else { encoder.gauge(name, help) };
+        for gpu in gpus.iter().filter(|gpu| gpu.device.slice_of.is_empty()) {
             let Some(value) = read(gpu) else { continue };
             let device = &gpu.device;
             family.sample(

@@ -53,31 +53,41 @@ pub struct MetricFamily<'a> {
 impl MetricFamily<'_> {
     /// Adds a sample. `labels` must be unique within the family.
     pub fn sample(&mut self, labels: &[(&str, &str)], value: f64) -> &mut Self {
-        self.line("", labels, value)
+        self.write_line("", labels, value)
     }
 
     /// Adds the buckets, sum and count of a histogram.
-    pub fn add_histogram_samples(&mut self, labels: &[(&str, &str)], all: &Histogram) -> &mut Self {
-        for (bound, count) in all.buckets() {
+    pub fn add_histogram_samples(
+        &mut self,
+        labels: &[(&str, &str)],
+        histogram: &Histogram,
+    ) -> &mut Self {
+        for (bound, count) in histogram.buckets() {
             let bound = if bound.is_finite() { bound.to_string() } else { "+Inf".to_owned() };
             let mut labels = labels.to_vec();
             labels.push(("le", &bound));
-            self.line("_bucket", &labels, count as f64);
+            self.write_line("_bucket", &labels, count as f64);
         }
-        self.line("_sum", labels, all.seconds()).line("_count", labels, all.count() as f64)
+        self.write_line("_sum", labels, histogram.sum_seconds()).write_line(
+            "_count",
+            labels,
+            histogram.count() as f64,
+        )
     }
 
-    fn line(&mut self, ending: &str, labels: &[(&str, &str)], value: f64) -> &mut Self {
+    fn write_line(&mut self, suffix: &str, labels: &[(&str, &str)], value: f64) -> &mut Self {
         self.text.push_str(self.name);
-        self.text.push_str(ending);
-        for (at, (name, value)) in labels.iter().enumerate() {
-            self.text.push(if at == 0 { '{' } else { ',' });
+        self.text.push_str(suffix);
+
+        for (index, (name, value)) in labels.iter().enumerate() {
+            self.text.push(if index == 0 { '{' } else { ',' });
             let value = value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
             let _ = write!(self.text, "{name}=\"{value}\"");
         }
         if !labels.is_empty() {
             self.text.push('}');
         }
+
         let _ = if value.is_infinite() {
             writeln!(self.text, " {}Inf", if value > 0.0 { '+' } else { '-' })
         } else {

@@ -26,11 +26,11 @@ impl GpuMetrics {
         Some(self.device.memory_bytes).filter(|bytes| *bytes > 0)
     }
 
-    /// Returns the labels that identify the device, followed by `more`.
-    fn labels<'a>(&'a self, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
-        let own: [(&str, &str); 3] =
+    /// Returns the labels that identify the device, followed by `extra`.
+    fn labels<'a>(&'a self, extra: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+        let identity: [(&str, &str); 3] =
             [("node", &self.node), ("gpu", &self.index), ("uuid", &self.device.uuid)];
-        own.iter().chain(more).copied().collect()
+        identity.iter().chain(extra).copied().collect()
     }
 }
 
@@ -44,44 +44,44 @@ const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
     (
         "runyard_gpu_utilization_ratio",
         "GPU utilization: fraction of time in which a kernel was running, from 0 to 1.",
-        &[(&[], |own| own.sample.utilization_ratio)],
+        &[(&[], |gpu| gpu.sample.utilization_ratio)],
     ),
     (
         "runyard_gpu_memory_used_bytes",
         "Device memory in use.",
-        &[(&[], |own| count(own.sample.memory_used_bytes))],
+        &[(&[], |gpu| to_f64(gpu.sample.memory_used_bytes))],
     ),
     (
         "runyard_gpu_memory_total_bytes",
         "Total device memory.",
-        &[(&[], |own| count(own.memory_bytes()))],
+        &[(&[], |gpu| to_f64(gpu.memory_bytes()))],
     ),
-    ("runyard_gpu_power_watts", "Power draw.", &[(&[], |own| own.sample.power_watts)]),
+    ("runyard_gpu_power_watts", "Power draw.", &[(&[], |gpu| gpu.sample.power_watts)]),
     (
         "runyard_gpu_power_limit_watts",
         "Power limit of the device.",
-        &[(&[], |own| own.sample.power_limit_watts)],
+        &[(&[], |gpu| gpu.sample.power_limit_watts)],
     ),
     (
         "runyard_gpu_energy_joules_total",
         "Energy consumed since the driver was loaded.",
-        &[(&[], |own| own.sample.energy_joules)],
+        &[(&[], |gpu| gpu.sample.energy_joules)],
     ),
     (
         "runyard_gpu_temperature_celsius",
         "Temperature, by sensor.",
         &[
-            (&[("sensor", "gpu")], |own| own.sample.temperature_celsius),
-            (&[("sensor", "memory")], |own| own.sample.memory_celsius),
+            (&[("sensor", "gpu")], |gpu| gpu.sample.temperature_celsius),
+            (&[("sensor", "memory")], |gpu| gpu.sample.memory_celsius),
         ],
     ),
     (
         "runyard_gpu_clock_hertz",
         "SM and memory clock frequencies.",
         &[
-            (&[("domain", "sm")], |own| own.sample.sm_clock_mhz.map(|mhz| f64::from(mhz) * 1e6)),
-            (&[("domain", "memory")], |own| {
-                own.sample.memory_clock_mhz.map(|mhz| f64::from(mhz) * 1e6)
+            (&[("domain", "sm")], |gpu| gpu.sample.sm_clock_mhz.map(|mhz| f64::from(mhz) * 1e6)),
+            (&[("domain", "memory")], |gpu| {
+                gpu.sample.memory_clock_mhz.map(|mhz| f64::from(mhz) * 1e6)
             }),
         ],
     ),
@@ -89,17 +89,17 @@ const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
         "runyard_gpu_ecc_errors_total",
         "ECC errors since the driver was loaded (`volatile`) or over the device's lifetime (`aggregate`).",
         &[
-            (&[("type", "corrected"), ("scope", "volatile")], |own| {
-                count(own.sample.ecc_corrected)
+            (&[("type", "corrected"), ("scope", "volatile")], |gpu| {
+                to_f64(gpu.sample.ecc_corrected)
             }),
-            (&[("type", "uncorrected"), ("scope", "volatile")], |own| {
-                count(own.sample.ecc_uncorrected)
+            (&[("type", "uncorrected"), ("scope", "volatile")], |gpu| {
+                to_f64(gpu.sample.ecc_uncorrected)
             }),
-            (&[("type", "corrected"), ("scope", "aggregate")], |own| {
-                count(own.sample.ecc_corrected_ever)
+            (&[("type", "corrected"), ("scope", "aggregate")], |gpu| {
+                to_f64(gpu.sample.ecc_corrected_ever)
             }),
-            (&[("type", "uncorrected"), ("scope", "aggregate")], |own| {
-                count(own.sample.ecc_uncorrected_ever)
+            (&[("type", "uncorrected"), ("scope", "aggregate")], |gpu| {
+                to_f64(gpu.sample.ecc_uncorrected_ever)
             }),
         ],
     ),
@@ -107,81 +107,85 @@ const FAMILIES: [(&str, &str, &[LabelledGpuValue]); 14] = [
         "runyard_gpu_pcie_bytes_total",
         "Bytes transferred over PCIe. Too low for traffic above 4 GiB/s, because the driver's counter wraps.",
         &[
-            (&[("direction", "sent")], |own| count(own.sample.pcie_sent_bytes)),
-            (&[("direction", "received")], |own| count(own.sample.pcie_received_bytes)),
+            (&[("direction", "sent")], |gpu| to_f64(gpu.sample.pcie_sent_bytes)),
+            (&[("direction", "received")], |gpu| to_f64(gpu.sample.pcie_received_bytes)),
         ],
     ),
     (
         "runyard_gpu_nvlink_bytes_total",
         "Bytes transferred over all NVLinks since the driver was loaded.",
         &[
-            (&[("direction", "sent")], |own| count(own.sample.nvlink_sent_bytes)),
-            (&[("direction", "received")], |own| count(own.sample.nvlink_received_bytes)),
+            (&[("direction", "sent")], |gpu| to_f64(gpu.sample.nvlink_sent_bytes)),
+            (&[("direction", "received")], |gpu| to_f64(gpu.sample.nvlink_received_bytes)),
         ],
     ),
     (
         "runyard_gpu_nvlink_errors_total",
         "NVLink CRC errors, replays and link recoveries.",
-        &[(&[], |own| count(own.sample.nvlink_errors))],
+        &[(&[], |gpu| to_f64(gpu.sample.nvlink_errors))],
     ),
     (
         "runyard_gpu_check_passed",
         "1 if the last health check between jobs passed, 0 otherwise.",
-        &[(&[], |own| own.device.check.as_ref()?.passed.map(|passed| f64::from(u8::from(passed))))],
+        &[(&[], |gpu| gpu.device.check.as_ref()?.passed.map(|passed| f64::from(u8::from(passed))))],
     ),
     (
         "runyard_gpu_copied_bytes_per_second",
         "Host-to-device copy bandwidth measured by the last health check.",
-        &[(&[], |own| count(own.device.check.as_ref()?.copied_bytes_per_second))],
+        &[(&[], |gpu| to_f64(gpu.device.check.as_ref()?.copied_bytes_per_second))],
     ),
 ];
 
-fn count(value: Option<u64>) -> Option<f64> {
+fn to_f64(value: Option<u64>) -> Option<f64> {
     value.map(|value| value as f64)
 }
 
-/// Writes the GPU metric families for the devices in `seen`.
-pub fn gpus(seen: &[GpuMetrics], all: &mut PrometheusEncoder) {
-    let word = |is_so: bool| if is_so { "true" } else { "false" };
-    let mut info = all.gauge("runyard_gpu_info", "Identifying information about the device.");
-    for own in seen {
-        let device = &own.device;
+/// Writes the GPU metric families for the devices in `gpus`.
+pub fn gpus(gpus: &[GpuMetrics], encoder: &mut PrometheusEncoder) {
+    let bool_label = |value: bool| if value { "true" } else { "false" };
+    let mut info = encoder.gauge("runyard_gpu_info", "Identifying information about the device.");
+    for gpu in gpus {
+        let device = &gpu.device;
         let labels: [(&str, &str); 5] = [
             ("model", &device.model),
             ("driver", &device.driver),
             ("vbios", &device.vbios),
-            ("mig", word(device.divided || !device.slice_of.is_empty())),
-            ("simulated", word(device.simulated)),
+            ("mig", bool_label(device.divided || !device.slice_of.is_empty())),
+            ("simulated", bool_label(device.simulated)),
         ];
-        info.sample(&own.labels(&labels), 1.0);
+        info.sample(&gpu.labels(&labels), 1.0);
     }
+
     for (name, help, values) in FAMILIES {
-        let mut family = match name.ends_with("_total") {
-            true => all.counter(name, help),
-            false => all.gauge(name, help),
+        let mut family = if name.ends_with("_total") {
+            encoder.counter(name, help)
+        } else {
+            encoder.gauge(name, help)
         };
-        for own in seen {
+        for gpu in gpus {
             for (labels, read) in values {
-                if let Some(value) = read(own) {
-                    family.sample(&own.labels(labels), value);
+                if let Some(value) = read(gpu) {
+                    family.sample(&gpu.labels(labels), value);
                 }
             }
         }
     }
+
     let mut family =
-        all.gauge("runyard_gpu_throttle_active", "1 while clocks are throttled, by reason.");
-    for own in seen {
-        let slowed = own.sample.slowed.as_deref().unwrap_or_default();
-        for reason in slowed.split(", ").filter(|reason| !reason.is_empty()) {
-            family.sample(&own.labels(&[("reason", reason)]), 1.0);
+        encoder.gauge("runyard_gpu_throttle_active", "1 while clocks are throttled, by reason.");
+    for gpu in gpus {
+        let reasons = gpu.sample.slowed.as_deref().unwrap_or_default();
+        for reason in reasons.split(", ").filter(|reason| !reason.is_empty()) {
+            family.sample(&gpu.labels(&[("reason", reason)]), 1.0);
         }
     }
+
     let help = "XID errors reported by the driver since the device's agent started, by XID code.";
-    let mut family = all.counter("runyard_gpu_xid_errors_total", help);
+    let mut family = encoder.counter("runyard_gpu_xid_errors_total", help);
     // Skip MIG instances, whose XID errors are those of the whole device.
-    for own in seen.iter().filter(|own| own.device.slice_of.is_empty()) {
-        for (xid, times) in &own.sample.xids {
-            family.sample(&own.labels(&[("xid", &xid.to_string())]), *times as f64);
+    for gpu in gpus.iter().filter(|gpu| gpu.device.slice_of.is_empty()) {
+        for (xid, count) in &gpu.sample.xids {
+            family.sample(&gpu.labels(&[("xid", &xid.to_string())]), *count as f64);
         }
     }
 }
