@@ -13,7 +13,7 @@ pub struct DecodedDesiredSet {
     pub set: DesiredSet,
     pub specs: Vec<(WorkerKey, Arc<wire::DesiredWorker>)>,
     /// Time that each worker with a tombstone may take to save a checkpoint, in ms.
-    pub saves: Vec<(WorkerKey, u64)>,
+    pub save_timeouts_ms: Vec<(WorkerKey, u64)>,
 }
 
 /// Decodes a desired set received from the leader, skipping entries with malformed keys.
@@ -39,10 +39,10 @@ pub fn parse_desired_set(set: wire::DesiredSet) -> DecodedDesiredSet {
         let lease_ms = worker.spec.as_ref().and_then(usable_lease_ms);
         workers.push(DesiredWorker {
             key: key.clone(),
-            go: may_start,
+            may_start,
             started: worker.started,
-            after: predecessor,
-            holds_ms: lease_ms,
+            predecessor,
+            lease_ms,
         });
         specs.push((key, Arc::new(worker)));
     }
@@ -54,11 +54,7 @@ pub fn parse_desired_set(set: wire::DesiredSet) -> DecodedDesiredSet {
         Some(Tombstone { key, reason: tombstone.reason, grace_ms: tombstone.grace_ms })
     });
     let tombstones = tombstones.collect();
-    DecodedDesiredSet {
-        set: DesiredSet { at: version, workers, tombstones },
-        specs,
-        saves: save_timeouts_ms,
-    }
+    DecodedDesiredSet { set: DesiredSet { version, workers, tombstones }, specs, save_timeouts_ms }
 }
 
 /// Returns how long an exclusive worker may run after an acknowledged heartbeat.

@@ -24,7 +24,7 @@ impl AgentCore {
 
         let mut ready = self.ready_workers();
         ready.retain(|key| match self.workers.get_mut(key) {
-            Some(worker) if worker.holds_ms.is_some() && worker.is_desired => {
+            Some(worker) if worker.lease_ms.is_some() && worker.is_desired => {
                 worker.step = LifecycleStep::Starting;
                 true
             }
@@ -41,11 +41,11 @@ impl AgentCore {
         let Some(acked_ms) = self.acked_heartbeat_ms else { return };
         for (key, worker) in &self.workers {
             let is_active = matches!(worker.step, LifecycleStep::Starting | LifecycleStep::Running);
-            if let Some(lease_ms) = worker.holds_ms
+            if let Some(lease_ms) = worker.lease_ms
                 && (is_active && worker.is_desired && worker.stop.is_none())
             {
                 let until_ms = acked_ms.saturating_add(lease_ms);
-                effects.push(CoreEffect::Hold { key: key.clone(), until_ms });
+                effects.push(CoreEffect::ExtendLease { key: key.clone(), until_ms });
             }
         }
     }
@@ -70,16 +70,22 @@ mod tests {
     fn set(index: u64, named: bool) -> CoreInput {
         let at = DesiredSetVersion { generation: 1, index };
         let (go, started, after) = (true, false, None);
-        let worker = DesiredWorker { key: key(), go, started, after, holds_ms: Some(HOLDS) };
+        let worker = DesiredWorker {
+            key: key(),
+            may_start: go,
+            started,
+            predecessor: after,
+            lease_ms: Some(HOLDS),
+        };
         let workers = if named { vec![worker] } else { Vec::new() };
-        CoreInput::Desired(DesiredSet { at, workers, tombstones: Vec::new() })
+        CoreInput::Desired(DesiredSet { version: at, workers, tombstones: Vec::new() })
     }
 
     /// Applies `input`. Returns the new lease expiry, if any, and whether the worker is started.
     fn told(core: &mut AgentCore, input: CoreInput) -> (Option<u64>, bool) {
         let effects = core.step(input);
         let hold = effects.iter().find_map(|effect| match effect {
-            CoreEffect::Hold { until_ms, .. } => Some(*until_ms),
+            CoreEffect::ExtendLease { until_ms, .. } => Some(*until_ms),
             _ => None,
         });
         (hold, effects.contains(&CoreEffect::Start(key())))
@@ -91,7 +97,8 @@ mod tests {
         core.step(set(1, true));
         let effects = core.step(CoreInput::Prepared { key: key(), port: 0 });
         assert!(
-            effects.contains(&CoreEffect::Beat) && !effects.contains(&CoreEffect::Start(key()))
+            effects.contains(&CoreEffect::SendHeartbeat)
+                && !effects.contains(&CoreEffect::Start(key()))
         );
         core
     }
@@ -100,17 +107,17 @@ mod tests {
     fn f22_exclusive_worker_lease_is_granted_and_extended_only_by_acked_heartbeats() {
         let mut core = prepared();
         assert_eq!(
-            told(&mut core, CoreInput::Heard { sent_ms: 1_000 }),
+            told(&mut core, CoreInput::HeartbeatAcked { sent_ms: 1_000 }),
             (Some(1_000 + HOLDS), true)
         );
         core.step(CoreInput::Started { key: key() });
         assert_eq!(
-            told(&mut core, CoreInput::Heard { sent_ms: 3_000 }),
+            told(&mut core, CoreInput::HeartbeatAcked { sent_ms: 3_000 }),
             (Some(3_000 + HOLDS), false)
         );
         // An out-of-order acknowledgement does not shorten the lease.
         assert_eq!(
-            told(&mut core, CoreInput::Heard { sent_ms: 2_000 }),
+            told(&mut core, CoreInput::HeartbeatAcked { sent_ms: 2_000 }),
             (Some(3_000 + HOLDS), false)
         );
         let reason = "cancelled".to_owned();
@@ -118,7 +125,7 @@ mod tests {
         let CoreInput::Desired(named) = set(2, true) else { unreachable!() };
         core.step(CoreInput::Desired(DesiredSet { tombstones, ..named }));
         assert_eq!(
-            told(&mut core, CoreInput::Heard { sent_ms: 5_000 }),
+            told(&mut core, CoreInput::HeartbeatAcked { sent_ms: 5_000 }),
             (None, false),
             "it is to end"
         );
@@ -129,10 +136,10 @@ mod tests {
         let mut core = prepared();
         core.step(CoreInput::Connected);
         // Its tombstone may still be in flight.
-        assert_eq!(told(&mut core, CoreInput::Heard { sent_ms: 900_000 }), (None, false));
+        assert_eq!(told(&mut core, CoreInput::HeartbeatAcked { sent_ms: 900_000 }), (None, false));
         core.step(set(9, false));
         assert_eq!(
-            told(&mut core, CoreInput::Heard { sent_ms: 902_000 }),
+            told(&mut core, CoreInput::HeartbeatAcked { sent_ms: 902_000 }),
             (None, false),
             "unnamed"
         );
@@ -141,15 +148,15 @@ mod tests {
     #[test]
     fn f22_adopted_worker_lease_is_extended_only_while_in_desired_set() {
         let mut core = AgentCore::new(DesiredSetVersion::default());
-        core.step(CoreInput::Found(vec![RecoveredWorker {
+        core.step(CoreInput::Recovered(vec![RecoveredWorker {
             key: key(),
             step: RecoveredStep::Running,
         }]));
         core.step(CoreInput::Connected);
-        assert_eq!(told(&mut core, CoreInput::Heard { sent_ms: 1_000 }), (None, false));
+        assert_eq!(told(&mut core, CoreInput::HeartbeatAcked { sent_ms: 1_000 }), (None, false));
         assert_eq!(told(&mut core, set(3, true)), (Some(1_000 + HOLDS), false));
         // A worker that a restored cluster no longer lists stops when its lease expires.
         core.step(set(4, false));
-        assert_eq!(told(&mut core, CoreInput::Heard { sent_ms: 5_000 }), (None, false));
+        assert_eq!(told(&mut core, CoreInput::HeartbeatAcked { sent_ms: 5_000 }), (None, false));
     }
 }

@@ -14,7 +14,7 @@ pub struct DesiredSetVersion {
 /// The complete desired state of this node: workers to run and workers to stop.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DesiredSet {
-    pub at: DesiredSetVersion,
+    pub version: DesiredSetVersion,
     pub workers: Vec<DesiredWorker>,
     pub tombstones: Vec<Tombstone>,
 }
@@ -24,15 +24,15 @@ pub struct DesiredSet {
 pub struct DesiredWorker {
     pub key: WorkerKey,
     /// Whether the worker may start once prepared: it has no gang, or its whole gang is prepared.
-    pub go: bool,
+    pub may_start: bool,
     /// Whether the worker has already started on this node.
     pub started: bool,
     /// The worker on this node whose resources this one waits for. Until that worker is released,
     /// this one may be prepared but not started.
-    pub after: Option<WorkerKey>,
+    pub predecessor: Option<WorkerKey>,
     /// Lease duration for an exclusive stage: how long the worker may run after the send time of an
     /// acknowledged heartbeat.
-    pub holds_ms: Option<u64>,
+    pub lease_ms: Option<u64>,
 }
 
 /// An order to stop a worker.
@@ -66,11 +66,11 @@ pub enum RecoveredStep {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CoreInput {
     /// The workers found by the startup scan.
-    Found(Vec<RecoveredWorker>),
+    Recovered(Vec<RecoveredWorker>),
     /// A session with the cluster began. Its first desired set arrives later.
     Connected,
     /// The cluster acknowledged a heartbeat that was sent at `sent_ms` on the boot-time clock.
-    Heard { sent_ms: u64 },
+    HeartbeatAcked { sent_ms: u64 },
     /// A desired set arrived.
     Desired(DesiredSet),
     /// The worker is ready to start. `port` is that of a replica or of a gang's first worker,
@@ -103,9 +103,9 @@ pub enum CoreEffect {
     /// Cancel the preparation, and send `NotStarted` once it has ended.
     CancelPrepare(WorkerKey),
     /// Send a heartbeat now: an exclusive worker will start when it is acknowledged.
-    Beat,
+    SendHeartbeat,
     /// Let an exclusive worker run until `until_ms` on the boot-time clock, and no longer.
-    Hold { key: WorkerKey, until_ms: u64 },
+    ExtendLease { key: WorkerKey, until_ms: u64 },
     /// Start the worker's shim.
     Start(WorkerKey),
     /// Watch the worker's processes until `Ended`, and ship its log to the store until `Sealed`.
@@ -116,7 +116,7 @@ pub enum CoreEffect {
     /// has no outputs.
     Publish { key: WorkerKey, stopped: bool },
     /// The worker was asked to stop while publishing: finish as quickly as possible.
-    Hurry(WorkerKey),
+    ExpeditePublish(WorkerKey),
     /// Report to the cluster that the worker's log is complete; this node has none of it.
     CloseLog(WorkerKey),
     /// Remove the worker's remaining files.

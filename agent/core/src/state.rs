@@ -9,7 +9,7 @@ use crate::{DesiredSetVersion, ReportedPhase, WorkerStatus};
 /// The agent's state machine: tracks the workers of one node and the last desired set applied.
 #[derive(Debug, Clone)]
 pub struct AgentCore {
-    pub(crate) seen: DesiredSetVersion,
+    pub(crate) applied_version: DesiredSetVersion,
     /// Whether a set has been applied since startup. Until then, no worker counts as unlisted.
     pub(crate) has_set: bool,
     /// Whether a set has been applied in the current session.
@@ -25,12 +25,12 @@ pub struct AgentCore {
 pub(crate) struct TrackedWorker {
     pub(crate) step: LifecycleStep,
     pub(crate) port: u16,
-    pub(crate) go: bool,
+    pub(crate) may_start: bool,
     /// The worker whose resources this one waits for, according to the last applied set.
-    pub(crate) after: Option<WorkerKey>,
+    pub(crate) predecessor: Option<WorkerKey>,
     /// Lease duration; see [`crate::DesiredWorker`]. Unknown for a recovered worker until a set
     /// lists it.
-    pub(crate) holds_ms: Option<u64>,
+    pub(crate) lease_ms: Option<u64>,
     /// The stop reason and grace period in ms, if the worker was asked to stop.
     pub(crate) stop: Option<(String, u64)>,
     /// Whether the last applied set lists the worker.
@@ -65,7 +65,7 @@ impl AgentCore {
     /// restart.
     pub fn new(applied_version: DesiredSetVersion) -> Self {
         Self {
-            seen: applied_version,
+            applied_version,
             has_set: false,
             has_session_set: false,
             acked_heartbeat_ms: None,
@@ -75,8 +75,8 @@ impl AgentCore {
     }
 
     /// Returns the highest desired-set version applied.
-    pub fn seen(&self) -> DesiredSetVersion {
-        self.seen
+    pub fn applied_version(&self) -> DesiredSetVersion {
+        self.applied_version
     }
 
     /// Returns each local worker with its status.
@@ -92,7 +92,8 @@ impl AgentCore {
         let mut is_free = false;
         for _ in 0..=self.workers.len() {
             // A predecessor that is no longer tracked ended long before its directory was removed.
-            let predecessor = self.workers.get(current).and_then(|worker| worker.after.as_ref());
+            let predecessor =
+                self.workers.get(current).and_then(|worker| worker.predecessor.as_ref());
             let Some((predecessor, worker)) =
                 predecessor.and_then(|key| self.workers.get_key_value(key))
             else {
@@ -115,7 +116,8 @@ impl AgentCore {
 
     /// Returns whether `key` is queued behind `other`, directly or transitively.
     fn waits_behind(&self, key: &WorkerKey, other: &WorkerKey) -> bool {
-        let predecessor_of = |current: &&WorkerKey| self.workers.get(*current)?.after.as_ref();
+        let predecessor_of =
+            |current: &&WorkerKey| self.workers.get(*current)?.predecessor.as_ref();
         let chain = std::iter::successors(predecessor_of(&key), predecessor_of);
         chain.take(self.workers.len()).any(|predecessor| predecessor == other)
     }
@@ -131,9 +133,9 @@ impl TrackedWorker {
         Self {
             step,
             port: 0,
-            go: false,
-            after: None,
-            holds_ms: None,
+            may_start: false,
+            predecessor: None,
+            lease_ms: None,
             stop: None,
             is_desired: false,
             is_log_sealed: false,

@@ -20,11 +20,11 @@ impl AgentCore {
     pub fn step(&mut self, input: CoreInput) -> Vec<CoreEffect> {
         let mut effects = Vec::new();
         match input {
-            CoreInput::Found(recovered) => {
+            CoreInput::Recovered(recovered) => {
                 recovered.into_iter().for_each(|worker| self.on_recovered(worker, &mut effects))
             }
             CoreInput::Connected => self.on_connected(),
-            CoreInput::Heard { sent_ms } => self.on_heartbeat_acked(sent_ms, &mut effects),
+            CoreInput::HeartbeatAcked { sent_ms } => self.on_heartbeat_acked(sent_ms, &mut effects),
             CoreInput::Desired(set) => self.on_desired_set(set, &mut effects),
             CoreInput::Prepared { key, port } => self.on_prepared(&key, port, &mut effects),
             CoreInput::NotStarted { key, outcome } => {
@@ -67,13 +67,13 @@ impl AgentCore {
 
     fn on_desired_set(&mut self, set: DesiredSet, effects: &mut Vec<CoreEffect>) {
         // The set is stale: it was delayed, or comes from a former leader.
-        if set.at < self.seen {
+        if set.version < self.applied_version {
             return;
         }
 
-        if set.at > self.seen {
-            self.seen = set.at;
-            effects.push(CoreEffect::Persist(set.at));
+        if set.version > self.applied_version {
+            self.applied_version = set.version;
+            effects.push(CoreEffect::Persist(set.version));
         }
         self.has_set = true;
         self.has_session_set = true;
@@ -114,9 +114,9 @@ impl AgentCore {
     ) {
         let key = &desired.key;
         if let Some(worker) = self.workers.get_mut(key) {
-            worker.go |= desired.go;
-            worker.after.clone_from(&desired.after);
-            worker.holds_ms = desired.holds_ms;
+            worker.may_start |= desired.may_start;
+            worker.predecessor.clone_from(&desired.predecessor);
+            worker.lease_ms = desired.lease_ms;
             return;
         }
 
@@ -132,9 +132,9 @@ impl AgentCore {
         let should_prepare = step == LifecycleStep::Preparing;
 
         let mut worker = TrackedWorker::new(step);
-        worker.go = desired.go;
-        worker.after.clone_from(&desired.after);
-        worker.holds_ms = desired.holds_ms;
+        worker.may_start = desired.may_start;
+        worker.predecessor.clone_from(&desired.predecessor);
+        worker.lease_ms = desired.lease_ms;
         worker.defers_log_close = desired.started;
         self.workers.insert(key.clone(), worker);
 
@@ -171,7 +171,9 @@ impl AgentCore {
             LifecycleStep::Running => {
                 effects.push(CoreEffect::Stop { key: key.clone(), grace_ms: tombstone.grace_ms });
             }
-            LifecycleStep::Publishing { .. } => effects.push(CoreEffect::Hurry(key.clone())),
+            LifecycleStep::Publishing { .. } => {
+                effects.push(CoreEffect::ExpeditePublish(key.clone()))
+            }
             LifecycleStep::Finished(_) | LifecycleStep::Released(_) => {}
         }
     }
@@ -189,7 +191,7 @@ impl AgentCore {
         }
 
         worker.step = LifecycleStep::Prepared;
-        if !worker.go {
+        if !worker.may_start {
             // The gang waits for this report. A worker that only waits for resources need not
             // report.
             self.report(key, effects);
@@ -201,7 +203,9 @@ impl AgentCore {
     fn start_prepared(&mut self, effects: &mut Vec<CoreEffect>) {
         for key in self.ready_workers() {
             match self.workers.get_mut(&key) {
-                Some(worker) if worker.holds_ms.is_some() => effects.push(CoreEffect::Beat),
+                Some(worker) if worker.lease_ms.is_some() => {
+                    effects.push(CoreEffect::SendHeartbeat)
+                }
                 Some(worker) => {
                     worker.step = LifecycleStep::Starting;
                     effects.push(CoreEffect::Start(key));
@@ -216,7 +220,7 @@ impl AgentCore {
     pub(crate) fn ready_workers(&self) -> Vec<WorkerKey> {
         let key_if_ready = |(key, worker): (&WorkerKey, &TrackedWorker)| {
             let is_ready =
-                worker.step == LifecycleStep::Prepared && worker.go && worker.stop.is_none();
+                worker.step == LifecycleStep::Prepared && worker.may_start && worker.stop.is_none();
             (is_ready && self.has_free_resources(key)).then(|| key.clone())
         };
         self.workers.iter().filter_map(key_if_ready).collect()

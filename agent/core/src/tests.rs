@@ -18,11 +18,17 @@ fn at(index: u64) -> DesiredSetVersion {
 }
 
 fn wanted(number: u32) -> DesiredWorker {
-    DesiredWorker { key: key(number), go: true, started: false, after: None, holds_ms: None }
+    DesiredWorker {
+        key: key(number),
+        may_start: true,
+        started: false,
+        predecessor: None,
+        lease_ms: None,
+    }
 }
 
 fn set(index: u64, workers: &[DesiredWorker]) -> DesiredSet {
-    DesiredSet { at: at(index), workers: workers.to_vec(), tombstones: Vec::new() }
+    DesiredSet { version: at(index), workers: workers.to_vec(), tombstones: Vec::new() }
 }
 
 fn stop(number: u32, grace_ms: u64) -> Tombstone {
@@ -69,13 +75,13 @@ impl CoreFixture {
             CoreEffect::Persist(at) => format!("persist {}/{}", at.generation, at.index),
             CoreEffect::Prepare(_) => "prepare".into(),
             CoreEffect::CancelPrepare(_) => "cancel".into(),
-            CoreEffect::Beat => "beat".into(),
-            CoreEffect::Hold { until_ms, .. } => format!("hold {until_ms}"),
+            CoreEffect::SendHeartbeat => "beat".into(),
+            CoreEffect::ExtendLease { until_ms, .. } => format!("hold {until_ms}"),
             CoreEffect::Start(_) => "start".into(),
             CoreEffect::Follow(_) => "follow".into(),
             CoreEffect::Stop { grace_ms, .. } => format!("stop {grace_ms}"),
             CoreEffect::Publish { stopped, .. } => format!("publish stopped={stopped}"),
-            CoreEffect::Hurry(_) => "hurry".into(),
+            CoreEffect::ExpeditePublish(_) => "hurry".into(),
             CoreEffect::CloseLog(_) => "close".into(),
             CoreEffect::Remove(_) => "remove".into(),
             CoreEffect::Report { status, .. } => format!("report {:?}", status.phase),
@@ -125,7 +131,7 @@ fn worker_directory_is_kept_until_worker_leaves_desired_set() {
 #[test]
 fn gang_worker_waits_for_start_signal() {
     let mut env = CoreFixture::new();
-    let waits = DesiredWorker { go: false, ..wanted(1) };
+    let waits = DesiredWorker { may_start: false, ..wanted(1) };
     env.desired(set(1, std::slice::from_ref(&waits)));
     env.tell(CoreInput::Prepared { key: key(1), port: 4711 });
     assert_eq!(env.take(), ["persist 1/1", "prepare", "report Prepared"]);
@@ -144,10 +150,10 @@ fn f28_stale_desired_set_is_ignored() {
     let late = DesiredSet { tombstones: vec![stop(1, 0)], ..set(4, &[wanted(2)]) };
     env.desired(late.clone());
     let mut old_term = late;
-    old_term.at = DesiredSetVersion { generation: 0, index: 99 };
+    old_term.version = DesiredSetVersion { generation: 0, index: 99 };
     env.desired(old_term);
     assert_eq!(env.take(), Vec::<String>::new());
-    assert_eq!(env.core.seen(), at(5));
+    assert_eq!(env.core.applied_version(), at(5));
     let mut restarted = AgentCore::new(at(5));
     assert!(restarted.step(CoreInput::Desired(set(4, &[wanted(3)]))).is_empty());
     assert_eq!(restarted.step(CoreInput::Desired(set(5, &[wanted(3)]))).len(), 1);
@@ -218,7 +224,7 @@ fn stop_before_worker_start_is_deferred_until_it_can_be_applied() {
     assert_eq!(env.take(), ["report Running", "follow", "stop 7"]);
     // Prepared, and waiting for its gang.
     let mut env = CoreFixture::new();
-    env.desired(set(1, &[DesiredWorker { go: false, ..wanted(1) }]));
+    env.desired(set(1, &[DesiredWorker { may_start: false, ..wanted(1) }]));
     env.tell(CoreInput::Prepared { key: key(1), port: 0 });
     env.take();
     env.desired(stops(2));
@@ -260,7 +266,7 @@ fn log_of_vanished_worker_is_closed_after_its_attempt_ends() {
 fn f24_recovered_workers_resume_from_their_last_step() {
     let mut env = CoreFixture::new();
     let lost = Outcome::Ended { cause: Cause::Error, reason: "shim lost".into() };
-    env.tell(CoreInput::Found(vec![
+    env.tell(CoreInput::Recovered(vec![
         RecoveredWorker { key: key(1), step: RecoveredStep::Running },
         RecoveredWorker { key: key(2), step: RecoveredStep::Ended },
         RecoveredWorker { key: key(3), step: RecoveredStep::Finished(lost.clone()) },
@@ -330,7 +336,7 @@ fn expired_orphan_is_removed_only_after_it_ends() {
 }
 
 fn behind(number: u32, before: u32) -> DesiredWorker {
-    DesiredWorker { after: Some(key(before)), ..wanted(number) }
+    DesiredWorker { predecessor: Some(key(before)), ..wanted(number) }
 }
 
 #[test]
@@ -453,8 +459,8 @@ fn moves() -> impl Strategy<Value = Vec<RandomAction>> {
 fn sets() -> impl Strategy<Value = Vec<DesiredSet>> {
     let after = proptest::option::of((0u32..5).prop_map(key));
     let worker = (0u32..4, any::<bool>(), after).prop_map(|(n, go, after)| DesiredWorker {
-        go,
-        after,
+        may_start: go,
+        predecessor: after,
         ..wanted(n)
     });
     let one = (
@@ -485,10 +491,10 @@ proptest! {
             let input = match one {
                 RandomAction::Deliver(n) => {
                     let set = sets[n % sets.len()].clone();
-                    if set.at >= seen {
-                        seen = set.at;
+                    if set.version >= seen {
+                        seen = set.version;
                         named_to_stop.extend(set.tombstones.iter().map(|stop| stop.key.clone()));
-                        after.extend(set.workers.iter().map(|w| (w.key.clone(), w.after.clone())));
+                        after.extend(set.workers.iter().map(|w| (w.key.clone(), w.predecessor.clone())));
                     }
                     CoreInput::Desired(set)
                 }
@@ -506,7 +512,7 @@ proptest! {
             };
             for effect in core.step(input) {
                 match &effect {
-                    CoreEffect::Stop { key, .. } | CoreEffect::CancelPrepare(key) | CoreEffect::Hurry(key) => {
+                    CoreEffect::Stop { key, .. } | CoreEffect::CancelPrepare(key) | CoreEffect::ExpeditePublish(key) => {
                         prop_assert!(named_to_stop.contains(key), "stopped unnamed: {key}");
                     }
                     CoreEffect::Start(key) => {
@@ -538,7 +544,7 @@ proptest! {
                 }
                 pending.push(effect);
             }
-            prop_assert_eq!(core.seen(), seen);
+            prop_assert_eq!(core.applied_version(), seen);
         }
     }
 }

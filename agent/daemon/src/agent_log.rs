@@ -46,14 +46,14 @@ impl Default for AgentLogBuffer {
 
 impl AgentLogBuffer {
     /// Returns the buffered events at or after `offset`.
-    pub(crate) fn from(&self, offset: u64) -> Vec<LogPart> {
+    pub(crate) fn events_from(&self, offset: u64) -> Vec<LogPart> {
         let lines = self.lines();
         let first_index = lines.parts.partition_point(|part| part.offset < offset);
         lines.parts.range(first_index..).cloned().collect()
     }
 
     /// Returns a receiver that is notified on each event.
-    pub(crate) fn written(&self) -> watch::Receiver<()> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.0.written.subscribe()
     }
 
@@ -114,11 +114,11 @@ mod tests {
         let mut writer = log.clone();
         writer.write_all(b"one\n").expect("kept");
         writer.write_all(b"two\n").expect("kept");
-        let all = log.from(0);
+        let all = log.events_from(0);
         assert_eq!(text(&all), "one\ntwo\n");
         let next = all[0].offset + all[0].data.len() as u64;
-        assert_eq!(text(&log.from(next)), "two\n");
-        assert_eq!(text(&log.from(next + 4)), "");
+        assert_eq!(text(&log.events_from(next)), "two\n");
+        assert_eq!(text(&log.events_from(next + 4)), "");
     }
 
     #[test]
@@ -126,12 +126,12 @@ mod tests {
         let log = AgentLogBuffer::default();
         let mut writer = log.clone();
         writer.write_all(&vec![b'x'; 1 << 20]).expect("cut");
-        let cut = log.from(0);
+        let cut = log.events_from(0);
         assert!(cut[0].data.len() < EVENT_BYTES_MAX + 8 && cut[0].data.ends_with(b"\n"));
         for n in 0..20_000 {
             writer.write_all(format!("{n:0100}\n").as_bytes()).expect("kept");
         }
-        let kept = log.from(0);
+        let kept = log.events_from(0);
         let bytes: usize = kept.iter().map(|part| part.data.len()).sum();
         assert!(bytes <= CAPACITY_BYTES && bytes > CAPACITY_BYTES / 2, "{bytes}");
         assert!(text(&kept).ends_with("19999\n"));

@@ -15,7 +15,8 @@ mod status;
 pub(crate) use context::{CheckpointContext, CheckpointedWorker};
 pub(crate) use restore::restore;
 pub(crate) use save_request::{
-    SaveReason, asked, checkpoint_before_time_limit, note_termination, save_and_exit,
+    SaveReason, checkpoint_before_time_limit, record_termination, requested_save_reason,
+    save_and_exit,
 };
 
 use std::sync::Arc;

@@ -23,7 +23,7 @@ pub enum AgentPhase {
     #[default]
     Starting,
     /// The agent has adopted existing workers but has no session with a coordinator.
-    Alone,
+    Disconnected,
     /// The agent has a session with a coordinator.
     Connected,
 }

@@ -52,7 +52,7 @@ pub(crate) struct ContainerManager {
 
 impl ContainerManager {
     /// Probes for an engine. Blocks.
-    pub(crate) fn find() -> Self {
+    pub(crate) fn probe() -> Self {
         Self::new(ContainerEngine::find(), None)
     }
 
@@ -69,14 +69,14 @@ impl ContainerManager {
     }
 
     /// Starts probing on a background thread. [`Self::wait_for_first_probe`] collects the result.
-    pub(crate) fn begin() -> Self {
+    pub(crate) fn start_probe() -> Self {
         let (sender, receiver) = mpsc::channel();
         // The receiver may have been dropped.
         std::thread::spawn(move || drop(sender.send(ContainerEngine::find())));
 
         let reason = "no response yet".to_owned();
         Self::new(
-            Err(EngineUnavailable::Broken { program: "podman or docker".to_owned(), why: reason }),
+            Err(EngineUnavailable::Broken { program: "podman or docker".to_owned(), reason }),
             Some(receiver),
         )
     }
@@ -155,7 +155,7 @@ impl ContainerManager {
                 let inventory = devices.into_iter().flat_map(DeviceManager::inventory);
                 let usable = inventory.filter(|device| {
                     !device.simulated
-                        && !device.divided
+                        && !device.is_mig_enabled
                         && !matches!(device.health, HealthStatus::Faulty(_))
                 });
                 let gpus: Vec<String> = usable.map(|device| device.uuid).collect();
@@ -203,7 +203,7 @@ fn summarize_check(engine: &ContainerEngine, start: ContainerStartCheck, gpus: u
 }
 
 fn pull_failure(error: &ImagePullError) -> WorkerFailure {
-    if error.is_users() {
+    if error.is_user_error() {
         WorkerFailure::failure(error_chain(error))
     } else {
         WorkerFailure::with_cause_chain(error)
@@ -233,10 +233,10 @@ mod tests {
     fn container_stage_waits_only_for_first_engine_probe() {
         let (tell, found) = mpsc::channel();
         let why = "no response yet".to_owned();
-        let unseen = EngineUnavailable::Broken { program: "podman".to_owned(), why };
+        let unseen = EngineUnavailable::Broken { program: "podman".to_owned(), reason: why };
         let containers = ContainerManager::new(Err(unseen), Some(found));
         let engine =
-            ContainerEngine::of_command(&["/usr/bin/podman".into()]).expect("it is named so");
+            ContainerEngine::from_command(&["/usr/bin/podman".into()]).expect("it is named so");
         containers.engine().expect_err("nobody has looked");
         let one = engine.clone();
         let slow = std::thread::spawn(move || {

@@ -19,7 +19,7 @@ use runyard_runtime::{Account, Isolation, Launcher, clock};
 use runyard_support::error_chain;
 use runyard_transport::task::{BlockingError, blocking};
 
-pub use host::{first_line, open_files, python};
+pub use host::{check_open_files, check_python, first_line};
 
 use crate::client::CoordinatorClient;
 use crate::config::AgentConfig;
@@ -41,7 +41,7 @@ pub(crate) struct DiagnosticsContext {
 
 /// Returns whether an agent has used `dir`, in which case the host should be checked. A directory
 /// that exists but that this user cannot access also counts.
-pub fn is_agent(dir: &Path) -> bool {
+pub fn is_agent_dir(dir: &Path) -> bool {
     match dir.join(AGENT_FILE).metadata() {
         Ok(_) => true,
         Err(error) => error.kind() == std::io::ErrorKind::PermissionDenied && dir.exists(),
@@ -49,7 +49,7 @@ pub fn is_agent(dir: &Path) -> bool {
 }
 
 /// Checks the host of the agent whose state directory is `dir`, without contacting the agent.
-pub async fn look(dir: &Path) -> Vec<HostCheck> {
+pub async fn check_host(dir: &Path) -> Vec<HostCheck> {
     if let Some(access_warning) = host::check_access(dir) {
         return vec![access_warning];
     }
@@ -61,7 +61,7 @@ pub async fn look(dir: &Path) -> Vec<HostCheck> {
 
     let devices_config = runyard_devices::DevicesConfig {
         records: Some(dir.join(DEVICES_FILE)),
-        beside_agent: true,
+        is_read_only: true,
         ..runyard_devices::DevicesConfig::from_environment("")
     };
     let devices = match blocking(move || DeviceManager::open(&devices_config)).await {
@@ -70,15 +70,17 @@ pub async fn look(dir: &Path) -> Vec<HostCheck> {
     };
     let manager = devices.clone().ok();
     checks.push(
-        run_check("containers", move || ContainerManager::find().check(manager.as_deref())).await,
+        run_check("containers", move || ContainerManager::probe().check(manager.as_deref())).await,
     );
 
     let agent_state = fs_err::read(dir.join(AGENT_FILE)).ok();
     let agent_state =
         agent_state.and_then(|text| serde_json::from_slice::<PersistedAgentState>(&text).ok());
     checks.extend(
-        stage_users(agent_state.map(|agent_state| agent_state.stage_users).unwrap_or_default())
-            .await,
+        check_stage_users(
+            agent_state.map(|agent_state| agent_state.stage_users).unwrap_or_default(),
+        )
+        .await,
     );
 
     match devices {
@@ -103,7 +105,7 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
     let (containers, gpus, python, disk, network) = tokio::join!(
         run_check("containers", move || agent.containers.check(Some(&agent.devices))),
         run_gpu_checks(ctx.devices.clone(), false),
-        python(),
+        check_python(),
         run_check("disk speed", move || disk::check(&dir)),
         network::check(ctx.client.channels.bulk()),
     );
@@ -113,12 +115,12 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
     checks.extend(host::check_free_space(&ctx.paths.root));
     checks.extend([disk, network]);
     checks.push(host::check_shared_memory());
-    checks.push(open_files());
+    checks.push(check_open_files());
 
-    checks.extend(stage_users(ctx.config.stage_users.names()).await);
+    checks.extend(check_stage_users(ctx.config.stage_users.names()).await);
     let (folders, users) = (ctx.config.mounts.clone(), ctx.config.stage_users.clone());
     if !folders.is_empty() {
-        checks.push(run_check("mounts", move || mounts(&folders, &users)).await);
+        checks.push(run_check("mounts", move || check_mounts(&folders, &users)).await);
     }
 
     let now_ms = clock::utc_ms();
@@ -179,7 +181,7 @@ fn probe_isolation() -> HostCheck {
 }
 
 fn check_isolation(isolation: &Isolation) -> HostCheck {
-    let guarantees = isolation.promise();
+    let guarantees = isolation.cleanup_guarantee();
     match isolation.missing.as_slice() {
         [] => HostCheck::ok("isolation", guarantees),
         missing => HostCheck::warn(
@@ -191,7 +193,7 @@ fn check_isolation(isolation: &Isolation) -> HostCheck {
 }
 
 /// Checks that the users that stages run as exist on this host. Returns `None` if `names` is empty.
-async fn stage_users(names: Vec<String>) -> Option<HostCheck> {
+async fn check_stage_users(names: Vec<String>) -> Option<HostCheck> {
     const NAME: &str = "stage users";
     if names.is_empty() {
         return None;
@@ -215,11 +217,13 @@ async fn stage_users(names: Vec<String>) -> Option<HostCheck> {
 
 /// Checks that the directories allowed for `mount:` inputs are readable. One stage user is enough,
 /// since a directory may be restricted to one project's user.
-fn mounts(folders: &[PathBuf], users: &StageUsers) -> HostCheck {
+fn check_mounts(folders: &[PathBuf], users: &StageUsers) -> HostCheck {
     let can_open = |folder: &Path| fs_err::read_dir(folder).is_ok();
     let is_readable = |folder: &Path| {
-        users.all().into_iter().any(|user| match user {
-            Some(user) => user.reading(|| can_open(folder)).unwrap_or_else(|_| can_open(folder)),
+        users.distinct().into_iter().any(|user| match user {
+            Some(user) => {
+                user.with_fs_identity(|| can_open(folder)).unwrap_or_else(|_| can_open(folder))
+            }
             None => can_open(folder),
         })
     };
@@ -244,8 +248,8 @@ mod tests {
     fn mount_check_names_missing_directory() {
         let there = std::env::temp_dir();
         let users = StageUsers::default();
-        assert_eq!(mounts(std::slice::from_ref(&there), &users).state, "ok");
-        let lost = mounts(&[there, "/no/such/nas".into()], &users);
+        assert_eq!(check_mounts(std::slice::from_ref(&there), &users).state, "ok");
+        let lost = check_mounts(&[there, "/no/such/nas".into()], &users);
         assert!(lost.state == "fail" && lost.found.contains("/no/such/nas"), "{lost:?}");
     }
 
@@ -253,7 +257,7 @@ mod tests {
     async fn stage_user_check_names_missing_user() {
         let found = async |names: &[&str]| {
             let names = names.iter().map(|name| (*name).to_owned()).collect();
-            stage_users(names).await.map(|check| (check.state, check.found))
+            check_stage_users(names).await.map(|check| (check.state, check.found))
         };
         assert_eq!(found(&[]).await, None);
         assert_eq!(found(&["root"]).await, Some(("ok".into(), "root".into())));

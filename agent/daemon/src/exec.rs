@@ -17,7 +17,7 @@ use runyard_proto::MESSAGE_BYTES_MAX;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{EnterOutput, EnterRequest};
 use runyard_proto::v1::{self, WorkerInput, WorkerOutput, errand, worker_input, worker_output};
-use runyard_runtime::container::{PublishedPort, published};
+use runyard_runtime::container::{PublishedPort, published_port};
 use runyard_runtime::{IsolationMode, WorkerDirState};
 use runyard_support::error_chain;
 use runyard_transport::flow_control::{self, FlowWindow, WINDOW_BYTES};
@@ -109,7 +109,7 @@ async fn open_streams(
                 format!("{} has no isolated environment to enter", handle.key),
             )),
             IsolationMode::None | IsolationMode::Auto | IsolationMode::User => {
-                Ok((worker, published(&spec.argv)))
+                Ok((worker, published_port(&spec.argv)))
             }
         }
     });
@@ -143,11 +143,11 @@ async fn connect(port: u32, published: Option<PublishedPort>) -> Result<ExecStre
     let number = u16::try_from(port).ok().filter(|port| *port > 0);
     let number = match (number.ok_or_else(|| format!("invalid port {port}"))?, published) {
         (number, None) => number,
-        (number, Some(mapping)) if number == mapping.inside => mapping.outside,
+        (number, Some(mapping)) if number == mapping.container_port => mapping.host_port,
         (_, Some(mapping)) => {
             return Err(format!(
                 "the container has its own network and publishes only port {}",
-                mapping.inside
+                mapping.container_port
             ));
         }
     };
@@ -266,7 +266,7 @@ async fn handle_input(
                 }
             }
             Some(worker_input::Part::End(_)) => input_writer = None,
-            Some(worker_input::Part::Taken(bytes)) => window.taken(bytes),
+            Some(worker_input::Part::Taken(bytes)) => window.acknowledge(bytes),
             Some(worker_input::Part::Size(size)) => {
                 if let Some(control) = control
                     && !exited.is_cancelled()

@@ -50,7 +50,7 @@ pub(crate) struct MountScanner {
 #[derive(Debug)]
 pub(crate) struct PendingScan {
     ticket: ScanTicket,
-    content: bool,
+    hashes_content: bool,
     /// When the scan was first seen to be running.
     started_at: Option<Instant>,
     /// The latest progress count, and when it last changed.
@@ -63,7 +63,10 @@ impl MountScanner {
     }
 
     /// Requests a scan of `mount` that starts no earlier than now.
-    pub(crate) fn begin(self: &Arc<Self>, mount: &ScanTarget) -> Result<PendingScan, String> {
+    pub(crate) fn request_scan(
+        self: &Arc<Self>,
+        mount: &ScanTarget,
+    ) -> Result<PendingScan, String> {
         let (ticket, sender) =
             self.queues.join(mount).ok_or("too many other mount scans are running or hung")?;
 
@@ -80,7 +83,12 @@ impl MountScanner {
         }
 
         let last_progress = (0, Instant::now());
-        Ok(PendingScan { ticket, content: mount.content, started_at: None, last_progress })
+        Ok(PendingScan {
+            ticket,
+            hashes_content: mount.hashes_content,
+            started_at: None,
+            last_progress,
+        })
     }
 
     /// Runs the requested scan, then any scans requested in the meantime.
@@ -94,7 +102,7 @@ impl MountScanner {
             let is_awaited = || current.receiver_count() > 0;
             if is_awaited() {
                 let result = canonical_allowed_path(&mount.path, &self.allowed).and_then(|root| {
-                    walk::fingerprint(&root, mount.content, progress, &is_awaited)
+                    walk::fingerprint(&root, mount.hashes_content, progress, &is_awaited)
                         .map_err(|error| error_chain(&error))
                 });
                 current.send_replace(Some(result));
@@ -126,7 +134,9 @@ impl PendingScan {
             self.started_at.get_or_insert(now);
         }
 
-        if !self.content && self.started_at.is_some_and(|start| now - start >= LISTING_TIMEOUT) {
+        if !self.hashes_content
+            && self.started_at.is_some_and(|start| now - start >= LISTING_TIMEOUT)
+        {
             let files = self.files();
             let seconds = LISTING_TIMEOUT.as_secs();
             return Some(Err(format!("listing timed out after {seconds} s ({files} files)")));
@@ -151,10 +161,10 @@ pub(crate) async fn handle_scan_request(
     channels: &AgentChannels,
     request: SurveyRequest,
 ) {
-    let user = users.of(&request.project).cloned();
-    let mount = ScanTarget { path: request.path.into(), content: request.content, user };
+    let user = users.for_project(&request.project).cloned();
+    let mount = ScanTarget { path: request.path.into(), hashes_content: request.content, user };
     let mut client = AgentClient::new(channels.unary());
-    let mut pending = scanner.begin(&mount);
+    let mut pending = scanner.request_scan(&mount);
 
     loop {
         let (result, files, bytes) = match &mut pending {
@@ -197,9 +207,9 @@ pub(crate) async fn handle_scan_request(
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct MountVerification {
     /// Whether every mount still has the fingerprint that was used for the cache lookup.
-    pub(crate) all: bool,
+    pub(crate) all_unchanged: bool,
     /// Inputs for which it is unknown what the stage read: the mount changed, or was not rescanned.
-    pub(crate) unsure: Vec<String>,
+    pub(crate) unverified_inputs: Vec<String>,
     /// A message for the user on why the result is not cached. Mounts without an earlier
     /// fingerprint do not set it.
     pub(crate) reason: String,
@@ -213,10 +223,11 @@ pub(crate) async fn verify_unchanged(
     inputs: &[Input],
     skip_optional: &CancellationToken,
 ) -> MountVerification {
-    let mut verification = MountVerification { all: true, ..MountVerification::default() };
+    let mut verification =
+        MountVerification { all_unchanged: true, ..MountVerification::default() };
     for input in inputs.iter().filter(|input| !input.mount.is_empty()) {
         if input.mount_digest.is_empty() {
-            verification.all = false;
+            verification.all_unchanged = false;
             continue;
         }
 
@@ -224,7 +235,7 @@ pub(crate) async fn verify_unchanged(
         if verification.reason.is_empty() {
             let mount = ScanTarget {
                 path: input.mount.clone().into(),
-                content: input.mount_content,
+                hashes_content: input.mount_content,
                 user: user.cloned(),
             };
             let scanned = tokio::select! {
@@ -246,8 +257,8 @@ pub(crate) async fn verify_unchanged(
             };
         }
 
-        verification.all = false;
-        verification.unsure.push(input.name.clone());
+        verification.all_unchanged = false;
+        verification.unverified_inputs.push(input.name.clone());
     }
     verification
 }
@@ -260,7 +271,7 @@ pub(crate) async fn has_changed(
 ) -> bool {
     let mount = ScanTarget {
         path: input.mount.clone().into(),
-        content: input.mount_content,
+        hashes_content: input.mount_content,
         user: user.cloned(),
     };
     !input.mount_digest.is_empty()
@@ -270,7 +281,7 @@ pub(crate) async fn has_changed(
 }
 
 async fn scan(scanner: &Arc<MountScanner>, mount: &ScanTarget) -> ScanResult {
-    let mut pending = scanner.begin(mount)?;
+    let mut pending = scanner.request_scan(mount)?;
     loop {
         if let Some(result) = pending.next().await {
             return result;

@@ -121,7 +121,7 @@ impl ReportOutbox {
 
     /// Returns brief reports of all workers for a hello, and marks every full report as unsent. The
     /// brief reports omit results, since a partial result would be mistaken for a complete one.
-    pub(crate) fn hello(&self) -> Vec<WorkerReport> {
+    pub(crate) fn reports_for_hello(&self) -> Vec<WorkerReport> {
         self.with_state(|state| {
             state.urgent = state.reports.keys().cloned().collect();
             state.send_now = true;
@@ -189,7 +189,7 @@ impl ReportOutbox {
     ///
     /// # Cancel safety
     /// Cancel-safe: a report that is due stays due until it is taken.
-    pub(crate) async fn urgent(&self) {
+    pub(crate) async fn wait_until_due(&self) {
         loop {
             let (send_now, send_by, last_taken) =
                 self.with_state(|state| (state.send_now, state.send_by, state.last_taken));
@@ -245,7 +245,7 @@ mod tests {
         assert_eq!(first.workers[0].phase, Phase::Released as i32);
         assert_eq!(board.take(false), None);
         assert_eq!(board.take(true).expect("the other").workers[0].detail, "building");
-        let hello = board.hello();
+        let hello = board.reports_for_hello();
         assert_eq!(hello.len(), 2);
         assert!(hello.iter().all(|report| report.phase <= Phase::Publishing as i32));
         assert_eq!(board.take(false).expect("all").workers.len(), 2);
@@ -266,7 +266,7 @@ mod tests {
         }
         board.update_now(&key(3), |report| report.phase = Phase::Released as i32);
         board.remove(&key(3));
-        assert!(board.hello().is_empty());
+        assert!(board.reports_for_hello().is_empty());
         assert_eq!(board.take(true), None, "the hello has left it out");
     }
 
@@ -281,10 +281,10 @@ mod tests {
         let board = ReportOutbox::default();
         let begun = Instant::now();
         board.update_soon(&key(1), |report| report.phase = Phase::Running as i32);
-        board.urgent().await;
+        board.wait_until_due().await;
         assert!(begun.elapsed() >= COALESCE_DELAY, "{:?}", begun.elapsed());
         // Still due, because `take` has not been called.
-        board.urgent().await;
+        board.wait_until_due().await;
         assert_eq!(board.take(false).expect("one").workers[0].phase, Phase::Running as i32);
 
         tokio::time::sleep(SEND_INTERVAL_MIN).await;
@@ -292,13 +292,13 @@ mod tests {
         board.update_soon(&key(3), |report| report.phase = Phase::Running as i32);
         board.update_now(&key(2), |report| report.phase = Phase::Released as i32);
         // Ready immediately, without yielding to a timer.
-        let first = std::pin::pin!(board.urgent());
+        let first = std::pin::pin!(board.wait_until_due());
         assert!(is_ready_on_first_poll(first), "it waits");
         let told = board.take(false).expect("both");
         assert_eq!(told.workers.len(), 2);
         assert_eq!(told.workers[0].phase, Phase::Released as i32);
         // No stale wakeup remains.
-        let idle = tokio::time::timeout(COALESCE_DELAY * 5, board.urgent()).await;
+        let idle = tokio::time::timeout(COALESCE_DELAY * 5, board.wait_until_due()).await;
         assert!(idle.is_err(), "it was told already");
     }
 

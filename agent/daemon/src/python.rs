@@ -98,7 +98,7 @@ pub(crate) fn read_requirements(
 ) -> Result<Requirements, WorkerFailure> {
     let path = &python.requirements_path;
     if path.is_empty() {
-        return requirements::of_text(work, &python.requirements)
+        return requirements::from_text(work, &python.requirements)
             .map_err(|reason| WorkerFailure::failure(format!("Python environment: {reason}")));
     }
 

@@ -40,7 +40,7 @@ pub(crate) async fn run(
     mut inbox: mpsc::Receiver<CoreInput>,
 ) {
     // Results of effects that completed inline. They are processed before anything in the inbox.
-    let mut inline_results = VecDeque::from([CoreInput::Found(recovered)]);
+    let mut inline_results = VecDeque::from([CoreInput::Recovered(recovered)]);
     loop {
         let input = match inline_results.pop_front() {
             Some(input) => input,
@@ -62,7 +62,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
     tracing::debug!(?effect, "effect");
     match effect {
         CoreEffect::Persist(version) => {
-            if let Err(error) = ctx.paths.save_position(version) {
+            if let Err(error) = ctx.paths.save_desired_set_version(version) {
                 tracing::error!(%error, "failed to persist desired-set version");
             }
             None
@@ -79,14 +79,16 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             job.cancel.cancel();
             None
         }),
-        CoreEffect::Beat => {
+        CoreEffect::SendHeartbeat => {
             reconciler.heartbeat_now.notify_one();
             None
         }
-        CoreEffect::Hold { key, until_ms } => with_worker_handle(&ctx.registry, &key, |job| {
-            job.set_lease_deadline(until_ms);
-            None
-        }),
+        CoreEffect::ExtendLease { key, until_ms } => {
+            with_worker_handle(&ctx.registry, &key, |job| {
+                job.set_lease_deadline(until_ms);
+                None
+            })
+        }
         CoreEffect::Start(key) => with_worker_handle(&ctx.registry, &key, |job| {
             let (task_ctx, job) = (ctx.clone(), job.clone());
             ctx.tasks.spawn("start", async move { worker::start(&task_ctx, &job).await });
@@ -116,7 +118,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
                 None
             })
         }),
-        CoreEffect::Hurry(key) => with_worker_handle(&ctx.registry, &key, |job| {
+        CoreEffect::ExpeditePublish(key) => with_worker_handle(&ctx.registry, &key, |job| {
             job.skip_optional.cancel();
             None
         }),
@@ -208,7 +210,7 @@ fn hold_devices(ctx: &WorkerContext, job: &WorkerHandle) {
     // An adopted worker has held its devices since it started.
     let started_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
     let since_ms = if started_ms > 0 { started_ms } else { runyard_runtime::clock::utc_ms() };
-    let earlier_usage = job.adopted().map(|adopted| adopted.uses).unwrap_or_default();
+    let earlier_usage = job.adopted().map(|adopted| adopted.device_usage).unwrap_or_default();
     let share = spec.gpu_share.map(|share| share.thousandths);
 
     for uuid in &spec.devices {
@@ -233,7 +235,7 @@ fn report(
 ) {
     let job = ctx.registry.get(key);
     match &job {
-        Some(job) if status.outcome.is_some() => match job.end(status) {
+        Some(job) if status.outcome.is_some() => match job.completion_action(status) {
             CompletionAction::Report(status) => publish_status(ctx, key, Some(job), status),
             CompletionAction::Sync => {
                 let (task_ctx, sync_batcher, job) =

@@ -73,7 +73,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
     let JoinedIdentity { identity, addresses } = tokio::select! {
         // Cancel-safe: a join token that was already sent may be consumed, which is acceptable
         // after a requested stop.
-        joined = session::identity(&config, &paths, &mut persisted) => joined?,
+        joined = session::load_or_join(&config, &paths, &mut persisted) => joined?,
         () = stop.cancelled() => return Ok(()),
         () = config.leave.cancelled() => return Ok(()),
     };
@@ -226,12 +226,12 @@ fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<RecoveredWorker>, AgentError
     let (done_tx, done_rx) = std::sync::mpsc::channel::<()>();
     let agent = ctx.registry.agent_id.clone();
     std::thread::spawn(move || {
-        ExecProcesses::of(&agent).signal(Signal::SIGKILL);
+        ExecProcesses::for_agent(&agent).signal(Signal::SIGKILL);
         drop(done_tx);
     });
     let _ = done_rx.recv_timeout(EXEC_KILL_TIMEOUT);
 
-    let path = ctx.paths.spaces();
+    let path = ctx.paths.worker_dirs();
     worker::scan(ctx).map_err(AgentError::io("scan for workers in", &path))
 }
 
@@ -291,9 +291,9 @@ fn start_session(
         handlers: agent.request_handlers(upgrades),
         session_rejected,
         target,
-        memory: persisted,
+        persisted,
         inventory,
-        beats,
+        heartbeat_config: beats,
         heartbeat_runtime,
         devices: gpus_rx,
         pressure,
@@ -334,8 +334,11 @@ async fn watch_workers(registry: Arc<WorkerRegistry>) {
 
 async fn publish_phase(mut connected: watch::Receiver<bool>, phase: watch::Sender<AgentPhase>) {
     loop {
-        let current =
-            if *connected.borrow_and_update() { AgentPhase::Connected } else { AgentPhase::Alone };
+        let current = if *connected.borrow_and_update() {
+            AgentPhase::Connected
+        } else {
+            AgentPhase::Disconnected
+        };
         phase.send_replace(current);
         if connected.changed().await.is_err() {
             return;

@@ -19,7 +19,7 @@ use runyard_gateway::Gateway;
 use heartbeat::HeartbeatConfig;
 pub(crate) use heartbeat::{HeartbeatContext, start as start_heartbeat};
 pub(crate) use hello::{StaticInventory, local_route_address};
-pub(crate) use join::{JoinedIdentity, identity};
+pub(crate) use join::{JoinedIdentity, load_or_join};
 pub(crate) use requests::RequestHandlers;
 pub(crate) use stream::{CoordinatorSession, run};
 

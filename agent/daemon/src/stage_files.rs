@@ -14,7 +14,7 @@ use crate::fault::WorkerFailure;
 pub(crate) fn open_stage_file(root: &Path, path: &str) -> Result<File, String> {
     let path = RelPath::parse(path).map_err(|error| error.to_string())?;
     let root = RootDir::open(root).map_err(|error| error_chain(&error))?;
-    let file = root.read(&path).map_err(|error| error_chain(&error))?;
+    let file = root.open_file(&path).map_err(|error| error_chain(&error))?;
     let meta = file.metadata().map_err(|error| error.to_string())?;
     if meta.is_file() { Ok(file) } else { Err(format!("`{path}` is not a regular file")) }
 }

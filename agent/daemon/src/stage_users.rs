@@ -11,25 +11,28 @@ use runyard_types::ProjectName;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StageUsers {
     /// The user for projects without one of their own.
-    pub others: Option<Account>,
+    pub default_user: Option<Account>,
     /// The users for specific projects.
     pub projects: BTreeMap<ProjectName, Option<Account>>,
 }
 
 impl StageUsers {
     /// Returns the user that the stages of `project` run as.
-    pub(crate) fn of(&self, project: &str) -> Option<&Account> {
-        self.projects.get(project).unwrap_or(&self.others).as_ref()
+    pub(crate) fn for_project(&self, project: &str) -> Option<&Account> {
+        self.projects.get(project).unwrap_or(&self.default_user).as_ref()
     }
 
     /// Returns the distinct users, including `None` if some stages run as the agent's own.
-    pub(crate) fn all(&self) -> BTreeSet<Option<&Account>> {
-        std::iter::once(&self.others).chain(self.projects.values()).map(Option::as_ref).collect()
+    pub(crate) fn distinct(&self) -> BTreeSet<Option<&Account>> {
+        std::iter::once(&self.default_user)
+            .chain(self.projects.values())
+            .map(Option::as_ref)
+            .collect()
     }
 
     /// Returns the distinct users other than the agent's own.
     pub(crate) fn accounts(&self) -> impl Iterator<Item = &Account> {
-        self.all().into_iter().flatten()
+        self.distinct().into_iter().flatten()
     }
 
     /// Returns the names of the users other than the agent's own.
@@ -45,7 +48,7 @@ impl StageUsers {
 
 impl fmt::Display for StageUsers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = |project: &str| match self.of(project) {
+        let name = |project: &str| match self.for_project(project) {
             Some(account) => account.name.as_str(),
             None => "the agent's user",
         };
@@ -75,13 +78,13 @@ mod tests {
     #[test]
     fn projects_map_to_own_stage_user_or_shared_default() {
         let (stage, alice) = (account("runyard-stage", 996), account("alice", 1_000));
-        let mut users = StageUsers { others: Some(stage.clone()), ..StageUsers::default() };
+        let mut users = StageUsers { default_user: Some(stage.clone()), ..StageUsers::default() };
         assert_eq!(users.to_string(), "stages run as runyard-stage in all projects");
         let own = [("audio", Some(&alice)), ("ops", None), ("vision", Some(&alice))];
         users.projects = own
             .map(|(project, user)| (ProjectName::new(project).expect("a name"), user.cloned()))
             .into();
-        let of = |project| users.of(project);
+        let of = |project| users.for_project(project);
         assert_eq!([of("vision"), of("ops"), of("nlp")], [Some(&alice), None, Some(&stage)]);
         assert_eq!(users.accounts().collect::<Vec<_>>(), [&alice, &stage]);
         assert_eq!(
@@ -94,7 +97,7 @@ mod tests {
     #[test]
     fn stages_run_as_agent_user_by_default() {
         let users = StageUsers::default();
-        assert_eq!((users.of("default"), users.accounts().count()), (None, 0));
+        assert_eq!((users.for_project("default"), users.accounts().count()), (None, 0));
         assert!(users.to_string().starts_with("stages run as the agent's user"), "{users}");
     }
 }

@@ -39,18 +39,18 @@ impl AgentPaths {
     }
 
     /// Returns the path of the key used for joining, which exists until the agent has its identity.
-    pub(crate) fn joining(&self) -> PathBuf {
+    pub(crate) fn join_key(&self) -> PathBuf {
         self.root.join("joining.pem")
     }
 
     /// Returns the parent of the shims' directories.
-    pub(crate) fn workers(&self) -> PathBuf {
+    pub(crate) fn shim_dirs(&self) -> PathBuf {
         self.root.join("workers")
     }
 
     /// Returns the parent of the agent's per-worker directories, each with a spec, workspace and
     /// result.
-    pub(crate) fn spaces(&self) -> PathBuf {
+    pub(crate) fn worker_dirs(&self) -> PathBuf {
         self.root.join("spaces")
     }
 
@@ -75,7 +75,7 @@ impl AgentPaths {
 
     /// Returns the home directory of a stage user other than the agent's own.
     pub(crate) fn home(&self, user: &Account, users: &StageUsers) -> PathBuf {
-        if users.others.as_ref() == Some(user) {
+        if users.default_user.as_ref() == Some(user) {
             self.root.join("home")
         } else {
             self.root.join(format!("home-{}", user.name))
@@ -110,7 +110,10 @@ impl AgentPaths {
     }
 
     /// Records the highest desired-set version applied.
-    pub(crate) fn save_position(&self, version: DesiredSetVersion) -> std::io::Result<()> {
+    pub(crate) fn save_desired_set_version(
+        &self,
+        version: DesiredSetVersion,
+    ) -> std::io::Result<()> {
         self.position.set(version)
     }
 }
@@ -179,7 +182,7 @@ impl StateDir {
         let path = root.join("position");
         let position = PositionFile::open(&path).map_err(AgentError::io("open", &path))?;
         let paths = AgentPaths { root, position: Arc::new(position) };
-        for folder in [paths.workers(), paths.spaces(), paths.cache()] {
+        for folder in [paths.shim_dirs(), paths.worker_dirs(), paths.cache()] {
             create_dir(&folder)?;
         }
         Ok(Self { paths, _lock: lock })
@@ -207,8 +210,8 @@ pub(crate) fn grant_stage_user_access(
 
     // These hold data of all projects.
     set_mode(&files, 0o700)?;
-    set_mode(&paths.workers(), 0o700)?;
-    for traversable in [&environments, &paths.spaces(), &paths.cache(), &paths.root] {
+    set_mode(&paths.shim_dirs(), 0o700)?;
+    for traversable in [&environments, &paths.worker_dirs(), &paths.cache(), &paths.root] {
         set_mode(traversable, 0o711)?;
     }
     Ok(())
@@ -269,7 +272,7 @@ impl PersistedAgentState {
                 Err(error) => error,
             };
 
-        let workers_dir = paths.spaces();
+        let workers_dir = paths.worker_dirs();
         let mut workers =
             fs::read_dir(&workers_dir).map_err(AgentError::io("read directory", &workers_dir))?;
         // A pooled directory belongs to no worker.
@@ -309,7 +312,7 @@ fn replace_durably(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 
 /// Replaces a file atomically, without fsync. Stages cannot read it, since it may describe other
 /// workers.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let temporary = path.with_extension("new");
     let mut options = fs::OpenOptions::new();
     options
@@ -373,7 +376,7 @@ mod tests {
         let dir = StateDir::open(folder.path()).expect("free");
         assert_eq!(dir.paths.load_desired_set_version(), DesiredSetVersion::default());
         let at = DesiredSetVersion { generation: 2, index: 77 };
-        dir.paths.save_position(at).expect("written");
+        dir.paths.save_desired_set_version(at).expect("written");
         drop(dir);
         let dir = StateDir::open(folder.path()).expect("free again");
         assert_eq!(dir.paths.load_desired_set_version(), at);
@@ -389,9 +392,9 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = StateDir::open(folder.path()).expect("free");
         fs::write(dir.paths.agent_file(), "{ torn").expect("written");
-        fs::create_dir(dir.paths.spaces().join(".spare-1")).expect("a spare");
+        fs::create_dir(dir.paths.worker_dirs().join(".spare-1")).expect("a spare");
         PersistedAgentState::load(&dir.paths).expect("nobody is lost: begun anew");
-        fs::create_dir(dir.paths.spaces().join("train-1")).expect("a worker");
+        fs::create_dir(dir.paths.worker_dirs().join("train-1")).expect("a worker");
         let refused = PersistedAgentState::load(&dir.paths).expect_err("torn").to_string();
         assert!(refused.contains("agent.json") && refused.contains("spaces"), "{refused}");
         fs::remove_file(dir.paths.agent_file()).expect("removed");

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use crate::client::CoordinatorClient;
-use crate::state_dir::{AgentPaths, replace};
+use crate::state_dir::{AgentPaths, replace_file};
 use crate::tasks::TaskSpawner;
 
 /// Interval between checks for the outcome of an upgrade order.
@@ -36,7 +36,7 @@ pub struct UpgradeBinary {
     pub version: String,
     /// Time allowed for the new binary to reach the state that the old one was in. After that, the
     /// upgrade is rolled back.
-    pub within: Duration,
+    pub timeout: Duration,
 }
 
 /// The outcome of an upgrade order so far, as recorded in the state directory.
@@ -60,8 +60,11 @@ impl UpgradeRecord {
     /// # Errors
     /// Fails if the directory is not writable. The cluster then waits until it gives up on the
     /// node.
-    pub fn note(&self, dir: &Path) -> std::io::Result<()> {
-        replace(&Self::file(dir), &serde_json::to_vec(self).expect("plain data serializes to JSON"))
+    pub fn save(&self, dir: &Path) -> std::io::Result<()> {
+        replace_file(
+            &Self::file(dir),
+            &serde_json::to_vec(self).expect("plain data serializes to JSON"),
+        )
     }
 
     fn read(dir: &Path) -> Option<Self> {
@@ -120,7 +123,8 @@ pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
         match fetch(&task_ctx, &order).await {
             Ok(file) => {
                 let within = Duration::from_millis(order.within_ms);
-                let binary = UpgradeBinary { order: number, file, version: order.version, within };
+                let binary =
+                    UpgradeBinary { order: number, file, version: order.version, timeout: within };
                 let _ = installer.send(binary).await;
                 wait_for_result(&task_ctx, number).await;
             }
@@ -129,7 +133,7 @@ pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
                 let failed = format!("failed to fetch the new binary: {reason}");
                 let record = UpgradeRecord { order: number, done: false, failed };
                 // Record the failure so that a restarted agent does not retry this order.
-                let _ = record.note(&task_ctx.paths.root);
+                let _ = record.save(&task_ctx.paths.root);
                 publish_status(&task_ctx, record);
             }
         }

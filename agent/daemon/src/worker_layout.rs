@@ -12,12 +12,12 @@
 //! * `ready`: present if the replica has passed its readiness check.
 //! * `oom`: present if the container ran out of memory (containers only).
 
-pub(crate) const WORKER: &str = "worker";
-pub(crate) const SPACE: &str = "space";
+pub(crate) const SPEC_FILE: &str = "worker";
+pub(crate) const WORKSPACE_DIR: &str = "space";
 /// The directory that passes environment variables to exec sessions in a container.
-pub(crate) const EXEC_ENV: &str = "doors";
+pub(crate) const EXEC_ENV_DIR: &str = "doors";
 /// A marker file: the stage was asked to save a checkpoint. Its directory exists only for workers
 /// that read it.
 pub(crate) const SAVE_REQUESTED: &str = "doors/save-requested";
 /// A marker file: the container engine reported an OOM kill.
-pub(crate) const OOM: &str = "oom";
+pub(crate) const OOM_MARKER: &str = "oom";

@@ -32,9 +32,9 @@ pub struct DeviceCheck {
     /// implies nothing about the device.
     pub passed: Option<bool>,
     /// Human-readable description of the result.
-    pub found: String,
+    pub summary: String,
     /// Host-to-device copy bandwidth per second.
-    pub copied: Option<ByteSize>,
+    pub copy_rate: Option<ByteSize>,
 }
 
 /// Spawns and supervises self-test processes.
@@ -142,9 +142,9 @@ fn cpu_wait_time(child: &Child) -> Duration {
 pub(crate) enum CheckOutcome {
     Done {
         /// Host-to-device copy bandwidth in bytes per second.
-        copied: Option<u64>,
+        copy_rate: Option<u64>,
         /// The symptom found, if any, with its details.
-        sign: Option<(Symptom, String)>,
+        symptom: Option<(Symptom, String)>,
     },
     /// The test could not be run.
     Unknown(String),
@@ -154,7 +154,7 @@ pub(crate) enum CheckOutcome {
 
 impl CheckOutcome {
     fn with_symptom(symptom: Symptom, detail: String) -> Self {
-        Self::Done { copied: None, sign: Some((symptom, detail)) }
+        Self::Done { copy_rate: None, symptom: Some((symptom, detail)) }
     }
 }
 
@@ -164,8 +164,8 @@ impl From<SelfTestResult> for CheckOutcome {
             SelfTestResult::Passed { copied_per_second: copy_rate } => {
                 let slow = || (Symptom::SlowCopies, format!("{} a second", ByteSize(copy_rate)));
                 Self::Done {
-                    copied: Some(copy_rate),
-                    sign: (copy_rate < SLOW_COPY_RATE).then(slow),
+                    copy_rate: Some(copy_rate),
+                    symptom: (copy_rate < SLOW_COPY_RATE).then(slow),
                 }
             }
             SelfTestResult::Wrong { detail } => Self::with_symptom(Symptom::WrongResults, detail),
@@ -174,7 +174,7 @@ impl From<SelfTestResult> for CheckOutcome {
             SelfTestResult::CudaNotReady { reason } => {
                 Self::with_symptom(Symptom::CudaNotReady, reason)
             }
-            SelfTestResult::CudaStarted => Self::Done { copied: None, sign: None },
+            SelfTestResult::CudaStarted => Self::Done { copy_rate: None, symptom: None },
             SelfTestResult::Unchecked { reason } => Self::Unknown(reason),
         }
     }

@@ -39,10 +39,10 @@ pub struct DeviceInfo {
     pub topology: BTreeMap<u32, String>,
     /// For a MIG instance, the UUID of its parent device.
     #[serde(rename = "slice_of")]
-    pub slice_of: Option<String>,
+    pub mig_parent: Option<String>,
     /// Whether the device is in MIG mode, in which case its instances are offered instead.
     #[serde(rename = "divided")]
-    pub divided: bool,
+    pub is_mig_enabled: bool,
     /// The device files that a process must open to use this device, besides those common to all
     /// devices. Empty if the driver does not report them.
     #[serde(default)]
@@ -59,7 +59,7 @@ pub struct DeviceInfo {
     /// A hardware symptom that needs an operator's attention although the device is still offered.
     /// The text stays the same while the symptom persists.
     #[serde(skip)]
-    pub sign: Option<String>,
+    pub symptom: Option<String>,
 }
 
 impl DeviceInfo {
@@ -71,7 +71,7 @@ impl DeviceInfo {
 
     /// Returns the UUID of the physical device, which is the parent's for a MIG instance.
     pub(crate) fn physical_uuid(&self) -> &str {
-        self.slice_of.as_deref().unwrap_or(&self.uuid)
+        self.mig_parent.as_deref().unwrap_or(&self.uuid)
     }
 }
 
@@ -128,7 +128,7 @@ pub struct DeviceSample {
     pub memory_clock_mhz: Option<u32>,
     /// Why the clocks are throttled, as text. Empty if they are not.
     #[serde(rename = "slowed")]
-    pub slowed: Option<String>,
+    pub throttle_reasons: Option<String>,
     /// A running total of the bytes sent to the host, which is too low if more than 4 GiB pass
     /// between two samples. `pcie_received` counts the other direction.
     pub pcie_sent: Option<ByteSize>,

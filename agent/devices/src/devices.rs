@@ -47,7 +47,7 @@ pub enum DevicesError {
     TooMany(u32),
     /// An explicitly configured library is unusable. A missing default library is not an error.
     #[error(
-        "`{NVML_LIB_VARIABLE}` points to `{}`, which is not a usable NVIDIA driver library ({why}); unset \
+        "`{NVML_LIB_VARIABLE}` points to `{}`, which is not a usable NVIDIA driver library ({reason}); unset \
          or change it",
         path.display()
     )]
@@ -55,7 +55,7 @@ pub enum DevicesError {
         /// The configured path.
         path: PathBuf,
         /// Why the library is unusable.
-        why: String,
+        reason: String,
     },
     /// The monitor thread could not be started.
     #[error("failed to start the device monitor thread")]
@@ -84,7 +84,7 @@ pub struct DevicesConfig {
     pub kernel_log: PathBuf,
     /// Set if an agent on this host already offers the devices and persists their faults. The fault
     /// records are then read but never modified.
-    pub beside_agent: bool,
+    pub is_read_only: bool,
 }
 
 impl DevicesConfig {
@@ -104,7 +104,7 @@ impl DevicesConfig {
             exe: "/proc/self/exe".into(),
             records: None,
             kernel_log: "/dev/kmsg".into(),
-            beside_agent: false,
+            is_read_only: false,
         }
     }
 }
@@ -119,7 +119,7 @@ pub struct DeviceManager {
     /// The path of the NVML library, if configured explicitly.
     library: Option<PathBuf>,
     kernel_log: PathBuf,
-    beside_agent: bool,
+    is_read_only: bool,
 }
 
 impl DeviceManager {
@@ -133,7 +133,7 @@ impl DeviceManager {
     /// Fails if too many simulated devices are requested, or if an explicitly configured library is
     /// unusable.
     pub fn open(config: &DevicesConfig) -> Result<Self, DevicesError> {
-        let devices = Self::begin(config)?;
+        let devices = Self::start(config)?;
         devices.wait_for_first_poll(FIRST_POLL_TIMEOUT)?;
         Ok(devices)
     }
@@ -144,7 +144,7 @@ impl DeviceManager {
     ///
     /// # Errors
     /// Fails if too many simulated devices are requested.
-    pub fn begin(config: &DevicesConfig) -> Result<Self, DevicesError> {
+    pub fn start(config: &DevicesConfig) -> Result<Self, DevicesError> {
         let (inbox, events) = mpsc::channel();
         let is_real = config.simulated.is_none();
         let mut log = is_real.then(|| KernelLog::open(&config.kernel_log)).flatten();
@@ -165,9 +165,9 @@ impl DeviceManager {
 
         let records = if is_real { config.records.clone() } else { None };
         let mut registry = DeviceRegistry::load(records, logged_errors, now());
-        let probes_cuda = is_real && !config.beside_agent;
+        let probes_cuda = is_real && !config.is_read_only;
         registry.cuda_probes = probes_cuda.then(BTreeMap::new);
-        let registry = if config.beside_agent { registry.without_persistence() } else { registry };
+        let registry = if config.is_read_only { registry.without_persistence() } else { registry };
         let shared = Arc::new(MonitorShared::new(registry));
 
         let monitor_shared = shared.clone();
@@ -188,7 +188,7 @@ impl DeviceManager {
             cuda_prober: Arc::new(checker(self_test::PROBE_VERB)),
             library: config.nvml_library.clone(),
             kernel_log: config.kernel_log.clone(),
-            beside_agent: config.beside_agent,
+            is_read_only: config.is_read_only,
         };
         if probes_cuda {
             devices.start_cuda_probes().map_err(DevicesError::Thread)?;
@@ -207,7 +207,7 @@ impl DeviceManager {
         });
         match (&self.library, &state.library_error) {
             (Some(path), Some(reason)) => {
-                Err(DevicesError::Library { path: path.clone(), why: reason.clone() })
+                Err(DevicesError::Library { path: path.clone(), reason: reason.clone() })
             }
             _ => Ok(()),
         }
@@ -244,7 +244,7 @@ impl DeviceManager {
 
     /// Polls all devices now. Blocks until the poll completes, or until a timeout if the driver
     /// hangs.
-    pub fn look(&self) {
+    pub fn poll_now(&self) {
         let awaited_poll = self.shared.lock().polls_started + 1;
         // The monitor thread lives as long as `self`.
         let _ = self.inbox.send(MonitorEvent::PollNow);
@@ -253,31 +253,31 @@ impl DeviceManager {
 
     /// Blocks until the change counter exceeds `last_version`, for at most two seconds. Returns the
     /// value to pass to the next call.
-    pub fn wait(&self, last_version: u64) -> u64 {
+    pub fn wait_for_change(&self, last_version: u64) -> u64 {
         self.shared.wait_until(Duration::from_secs(2), |state| state.version > last_version).version
     }
 
     /// Returns the reason to drain this host, if a device fault is severe enough that no new work
     /// should start on it.
-    pub fn drains(&self) -> Option<String> {
-        self.shared.lock().registry.drains()
+    pub fn drain_reason(&self) -> Option<String> {
+        self.shared.lock().registry.drain_reason()
     }
 
     /// Returns how symptoms seen since `worker` acquired its devices affect its workload, if at
     /// all, with a description of the device and the symptom.
-    pub fn work(&self, worker: &WorkerKey) -> Option<(WorkloadImpact, String)> {
-        self.shared.lock().registry.work(worker)
+    pub fn workload_impact(&self, worker: &WorkerKey) -> Option<(WorkloadImpact, String)> {
+        self.shared.lock().registry.workload_impact(worker)
     }
 
     /// Returns the device utilization of `worker` since it acquired its devices.
-    pub fn uses(&self, worker: &WorkerKey) -> WorkerDeviceUsage {
-        self.shared.lock().registry.uses(worker)
+    pub fn worker_usage(&self, worker: &WorkerKey) -> WorkerDeviceUsage {
+        self.shared.lock().registry.worker_usage(worker)
     }
 
     /// Returns the leftover processes on a device at the last poll, with a description of what was
     /// left. Returns `None` if the device is empty or its state is unknown.
-    pub fn left_on(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
-        self.shared.lock().registry.left_on(uuid)
+    pub fn leftover_processes(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
+        self.shared.lock().registry.leftover_processes(uuid)
     }
 
     /// Runs a brief compute and copy self-test on a device and records the result. Blocks until the
@@ -303,7 +303,7 @@ impl DeviceManager {
 
         let outcome = self.checker.check(uuid, || newest_holder() != initial_holder);
         // Take a fresh sample that no longer includes the test process.
-        self.look();
+        self.poll_now();
         tracing::info!(uuid, checked = ?outcome, "device self-test finished");
 
         self.shared.apply_event(|registry| {
@@ -328,7 +328,7 @@ impl DeviceManager {
     /// Returns whether a device is cordoned and a passing self-test would clear that. Only a test
     /// run by the device's own agent makes it available again.
     pub fn awaits_check(&self, uuid: &str) -> bool {
-        !self.beside_agent && self.shared.lock().registry.awaits_check(uuid)
+        !self.is_read_only && self.shared.lock().registry.awaits_check(uuid)
     }
 
     /// Sets or clears the worker that holds a device. Simulated devices appear busy while held. An

@@ -34,7 +34,7 @@ pub struct HealthRecord {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct RecordedSymptom {
     #[serde(rename = "sign")]
-    sign: Symptom,
+    symptom: Symptom,
     /// When the symptom last occurred or changed. Work that started later is not affected by it.
     at: TimestampMs,
     /// When the symptom was last seen.
@@ -53,21 +53,21 @@ pub struct HealthVerdict {
     pub reason: String,
     /// A stable description of the symptom, if the device is still offered but needs an operator's
     /// attention.
-    pub sign: Option<String>,
+    pub symptom: Option<String>,
 }
 
 impl HealthRecord {
     /// Records a symptom. An XID is an event and counts as new each time. Any other symptom is a
     /// state and counts as new only when its detail changes.
-    pub fn note(&mut self, symptom: Symptom, at: TimestampMs, detail: &str) {
+    pub fn add_symptom(&mut self, symptom: Symptom, at: TimestampMs, detail: &str) {
         if let Symptom::Xid(number) = symptom {
             *self.xids.entry(number).or_default() += 1;
         }
 
-        let Some(recorded) = self.symptoms.iter_mut().find(|recorded| recorded.sign == symptom)
+        let Some(recorded) = self.symptoms.iter_mut().find(|recorded| recorded.symptom == symptom)
         else {
             return self.symptoms.push(RecordedSymptom {
-                sign: symptom,
+                symptom,
                 at,
                 last_seen: at,
                 detail: detail.to_owned(),
@@ -82,12 +82,13 @@ impl HealthRecord {
 
     /// Updates the record from a sample, adding the symptoms that it shows and clearing those that
     /// have ended.
-    pub fn read(&mut self, sample: &DeviceSample) {
+    pub fn apply_sample(&mut self, sample: &DeviceSample) {
         let current = symptoms_in(sample);
-        let is_still_active = |recorded: &RecordedSymptom| match recorded.sign.rule().until {
+        let is_still_active = |recorded: &RecordedSymptom| match recorded.symptom.rule().cleared_by
+        {
             ClearCondition::Gone => {
-                let is_withheld = recorded.sign.rule().action > HealthAction::Warn;
-                current.iter().any(|(symptom, _)| *symptom == recorded.sign)
+                let is_withheld = recorded.symptom.rule().action > HealthAction::Warn;
+                current.iter().any(|(symptom, _)| *symptom == recorded.symptom)
                     || (is_withheld && sample.at.since(recorded.last_seen).0 < CLEAR_DELAY_MS)
             }
             ClearCondition::Hour => sample.at.since(recorded.last_seen).0 < MOMENTARY_SYMPTOM_MS,
@@ -107,14 +108,14 @@ impl HealthRecord {
                 let is_uncertain = sample.persistence_mode == Some(false);
                 self.symptoms.retain(|recorded| {
                     !recorded.stays_until_reset()
-                        || (is_uncertain && recorded.sign == Symptom::WrongResults)
+                        || (is_uncertain && recorded.symptom == Symptom::WrongResults)
                 });
             }
             self.energy_joules = Some(joules);
         }
 
         for (symptom, detail) in current {
-            self.note(symptom, sample.at, &detail);
+            self.add_symptom(symptom, sample.at, &detail);
         }
     }
 
@@ -122,7 +123,7 @@ impl HealthRecord {
     pub(crate) fn record_passed_check(&mut self) {
         self.symptoms.retain(|recorded| {
             !matches!(
-                recorded.sign.rule().until,
+                recorded.symptom.rule().cleared_by,
                 ClearCondition::Checked | ClearCondition::CudaStarts
             )
         });
@@ -130,71 +131,74 @@ impl HealthRecord {
 
     /// Forgets the given symptoms.
     pub(crate) fn clear(&mut self, symptoms: &[Symptom]) {
-        self.symptoms.retain(|recorded| !symptoms.contains(&recorded.sign));
+        self.symptoms.retain(|recorded| !symptoms.contains(&recorded.symptom));
     }
 
     /// Returns whether a passing self-test would make the device available again.
     pub(crate) fn awaits_check(&self) -> bool {
         let withheld = || {
-            self.symptoms.iter().filter(|recorded| recorded.sign.rule().action > HealthAction::Warn)
+            self.symptoms
+                .iter()
+                .filter(|recorded| recorded.symptom.rule().action > HealthAction::Warn)
         };
         withheld().next().is_some()
-            && withheld().all(|recorded| recorded.sign.rule().until == ClearCondition::Checked)
+            && withheld()
+                .all(|recorded| recorded.symptom.rule().cleared_by == ClearCondition::Checked)
     }
 
     /// Returns the verdict for the most severe symptom, or `None` if the device is healthy.
     pub fn verdict(&self) -> Option<HealthVerdict> {
         let severity = |recorded: &&RecordedSymptom| {
-            (recorded.sign.rule().action, recorded.sign.rule().has_remedy())
+            (recorded.symptom.rule().action, recorded.symptom.rule().has_remedy())
         };
         let most_severe = self.symptoms.iter().max_by_key(severity)?;
 
-        let rule = most_severe.sign.rule();
+        let rule = most_severe.symptom.rule();
         let remedy =
             if rule.remedy.is_empty() { String::new() } else { format!("; {}", rule.remedy) };
         Some(HealthVerdict {
             action: rule.action,
             reason: format!("{}{remedy}", most_severe.description()),
-            sign: (rule.action == HealthAction::Warn && rule.has_remedy())
+            symptom: (rule.action == HealthAction::Warn && rule.has_remedy())
                 .then(|| most_severe.name()),
         })
     }
 
     /// Returns whether the whole host must be drained.
-    pub(crate) fn drains(&self) -> bool {
+    pub(crate) fn requires_drain(&self) -> bool {
         self.verdict().is_some_and(|verdict| verdict.action == HealthAction::Drain)
     }
 
     /// Returns the impact on a workload that has held the device from `since`, with a description
     /// of the symptom. `is_mig_instance` means that the workload holds a MIG instance and may share
     /// the physical device.
-    pub fn work(
+    pub fn workload_impact(
         &self,
         since: TimestampMs,
         is_mig_instance: bool,
     ) -> Option<(WorkloadImpact, String)> {
-        let impact_of = |recorded: &RecordedSymptom| match recorded.sign {
+        let impact_of = |recorded: &RecordedSymptom| match recorded.symptom {
             // MIG-capable devices contain this error: it terminates only the affected process, and
             // XID 95 is raised if others may be affected.
             Symptom::Xid(48) if is_mig_instance => WorkloadImpact::Excused,
-            symptom => symptom.rule().work,
+            symptom => symptom.rule().impact,
         };
 
         let recent = self.symptoms.iter().filter(|recorded| recorded.at >= since);
         let (impact, most_severe) = recent
             .map(|recorded| (impact_of(recorded), recorded))
             .max_by_key(|(impact, _)| *impact)?;
-        (impact != WorkloadImpact::Untouched).then(|| (impact, most_severe.description()))
+        (impact != WorkloadImpact::Unaffected).then(|| (impact, most_severe.description()))
     }
 
     /// Returns whether `symptom` occurred or changed at or after `since`.
     pub(crate) fn is_new_since(&self, symptom: Symptom, since: TimestampMs) -> bool {
-        self.symptoms.iter().any(|recorded| recorded.sign == symptom && recorded.at >= since)
+        self.symptoms.iter().any(|recorded| recorded.symptom == symptom && recorded.at >= since)
     }
 
     /// Returns the most recent active XID, or 0 if there is none.
     pub(crate) fn last_xid(&self) -> u64 {
-        let errors = self.symptoms.iter().filter_map(|recorded| match recorded.sign {
+        let errors = self.symptoms.iter().filter_map(|recorded| match recorded.symptom {
             Symptom::Xid(number) => Some((recorded.at, number)),
             _ => None,
         });
@@ -203,18 +207,18 @@ impl HealthRecord {
 
     /// Returns the active symptoms.
     pub(crate) fn symptoms(&self) -> Vec<Symptom> {
-        self.symptoms.iter().map(|recorded| recorded.sign).collect()
+        self.symptoms.iter().map(|recorded| recorded.symptom).collect()
     }
 }
 
 impl RecordedSymptom {
     fn stays_until_reset(&self) -> bool {
-        matches!(self.sign.rule().until, ClearCondition::Checked | ClearCondition::Reset)
+        matches!(self.symptom.rule().cleared_by, ClearCondition::Checked | ClearCondition::Reset)
     }
 
     fn name(&self) -> String {
-        let summary = self.sign.rule().means;
-        match self.sign {
+        let summary = self.symptom.rule().summary;
+        match self.symptom {
             Symptom::Xid(number) => format!("XID {number}: {summary}"),
             _ => summary.to_owned(),
         }
@@ -249,7 +253,9 @@ fn symptoms_in(sample: &DeviceSample) -> Vec<(Symptom, String)> {
     if let Some(count @ 1..) = sample.ecc_uncorrected {
         add(Symptom::Uncorrected, &format!("{count} since the driver was loaded"));
     }
-    if let Some(reasons) = sample.slowed.as_deref().filter(|text| text.contains("hardware")) {
+    if let Some(reasons) =
+        sample.throttle_reasons.as_deref().filter(|text| text.contains("hardware"))
+    {
         add(Symptom::Slowed, reasons);
     }
     current
@@ -267,54 +273,55 @@ mod tests {
     fn f37_each_health_rule_yields_its_action_and_workload_impact() {
         for rule in RULES {
             let mut record = HealthRecord::default();
-            record.read(&at(1_000));
-            record.note(rule.sign, TimestampMs(2_000), "");
+            record.apply_sample(&at(1_000));
+            record.add_symptom(rule.symptom, TimestampMs(2_000), "");
             let verdict = record.verdict().expect("a sign has a verdict");
-            assert_eq!(verdict.action, rule.action, "{}", rule.sign);
-            assert!(verdict.reason.contains(rule.means) && verdict.reason.ends_with(rule.remedy));
+            assert_eq!(verdict.action, rule.action, "{}", rule.symptom);
+            assert!(verdict.reason.contains(rule.summary) && verdict.reason.ends_with(rule.remedy));
             let work = record
-                .work(TimestampMs(1_500), false)
-                .map_or(WorkloadImpact::Untouched, |(work, _)| work);
-            assert_eq!(work, rule.work, "{}", rule.sign);
+                .workload_impact(TimestampMs(1_500), false)
+                .map_or(WorkloadImpact::Unaffected, |(work, _)| work);
+            assert_eq!(work, rule.impact, "{}", rule.symptom);
             assert_eq!(
-                record.work(TimestampMs(2_001), false),
+                record.workload_impact(TimestampMs(2_001), false),
                 None,
                 "work that began later is not hit"
             );
 
-            record.read(&at(3_000));
-            let is_brief = rule.until == ClearCondition::Gone && rule.action == HealthAction::Warn;
-            assert_eq!(record.symptoms().is_empty(), is_brief, "{}", rule.sign);
-            record.read(&at(2_000 + CLEAR_DELAY_MS));
+            record.apply_sample(&at(3_000));
+            let is_brief =
+                rule.cleared_by == ClearCondition::Gone && rule.action == HealthAction::Warn;
+            assert_eq!(record.symptoms().is_empty(), is_brief, "{}", rule.symptom);
+            record.apply_sample(&at(2_000 + CLEAR_DELAY_MS));
             assert_eq!(
                 record.symptoms().is_empty(),
-                rule.until == ClearCondition::Gone,
+                rule.cleared_by == ClearCondition::Gone,
                 "{}",
-                rule.sign
+                rule.symptom
             );
-            record.read(&at(2_000 + MOMENTARY_SYMPTOM_MS));
-            let stays = !matches!(rule.until, ClearCondition::Gone | ClearCondition::Hour);
-            assert_eq!(record.symptoms().is_empty(), !stays, "{}", rule.sign);
+            record.apply_sample(&at(2_000 + MOMENTARY_SYMPTOM_MS));
+            let stays = !matches!(rule.cleared_by, ClearCondition::Gone | ClearCondition::Hour);
+            assert_eq!(record.symptoms().is_empty(), !stays, "{}", rule.symptom);
             let mut checked = record.clone();
             checked.record_passed_check();
             assert_eq!(
                 checked.symptoms().is_empty(),
-                rule.until != ClearCondition::Reset,
+                rule.cleared_by != ClearCondition::Reset,
                 "{}",
-                rule.sign
+                rule.symptom
             );
             let reset =
                 DeviceSample { energy_joules: Some(1.0), ..at(3_000 + MOMENTARY_SYMPTOM_MS) };
-            record.read(&reset);
-            let stays = rule.until == ClearCondition::CudaStarts;
-            assert_eq!(record.symptoms().is_empty(), !stays, "{}", rule.sign);
+            record.apply_sample(&reset);
+            let stays = rule.cleared_by == ClearCondition::CudaStarts;
+            assert_eq!(record.symptoms().is_empty(), !stays, "{}", rule.symptom);
         }
     }
 
     #[test]
     fn f37_symptoms_that_affect_workloads_do_more_than_warn() {
-        for rule in RULES.iter().filter(|rule| rule.work >= WorkloadImpact::Excused) {
-            assert!(rule.action > HealthAction::Warn, "{}", rule.sign);
+        for rule in RULES.iter().filter(|rule| rule.impact >= WorkloadImpact::Excused) {
+            assert!(rule.action > HealthAction::Warn, "{}", rule.symptom);
         }
     }
 
@@ -322,35 +329,44 @@ mod tests {
     fn persistent_symptom_excuses_only_work_running_when_it_changed() {
         let errors = |ms, count| DeviceSample { ecc_uncorrected: Some(count), ..at(ms) };
         let mut record = HealthRecord::default();
-        record.read(&errors(1_000, 3));
-        record.read(&errors(2_000, 3));
-        assert_eq!(record.work(TimestampMs(1_000), false).expect("hit").0, WorkloadImpact::Excused);
-        assert_eq!(record.work(TimestampMs(1_500), false), None, "it began after that");
-        record.read(&errors(3_000, 4));
-        assert_eq!(record.work(TimestampMs(1_500), false).expect("hit").0, WorkloadImpact::Excused);
+        record.apply_sample(&errors(1_000, 3));
+        record.apply_sample(&errors(2_000, 3));
+        assert_eq!(
+            record.workload_impact(TimestampMs(1_000), false).expect("hit").0,
+            WorkloadImpact::Excused
+        );
+        assert_eq!(record.workload_impact(TimestampMs(1_500), false), None, "it began after that");
+        record.apply_sample(&errors(3_000, 4));
+        assert_eq!(
+            record.workload_impact(TimestampMs(1_500), false).expect("hit").0,
+            WorkloadImpact::Excused
+        );
     }
 
     #[test]
     fn most_severe_symptom_wins_and_unknown_xid_only_warns() {
         let mut record = HealthRecord::default();
-        record.note(Symptom::Xid(31), TimestampMs(1), "");
-        record.note(Symptom::Xid(77_777), TimestampMs(1), "");
+        record.add_symptom(Symptom::Xid(31), TimestampMs(1), "");
+        record.add_symptom(Symptom::Xid(77_777), TimestampMs(1), "");
         let warned = record.verdict().expect("two signs");
         assert_eq!(warned.action, HealthAction::Warn);
-        record.note(Symptom::Xid(79), TimestampMs(1), "");
-        record.note(Symptom::RemapPending, TimestampMs(1), "");
+        record.add_symptom(Symptom::Xid(79), TimestampMs(1), "");
+        record.add_symptom(Symptom::RemapPending, TimestampMs(1), "");
         let verdict = record.verdict().expect("signs");
         assert_eq!(verdict.action, HealthAction::Drain);
         assert!(verdict.reason.starts_with("XID 79: "), "{}", verdict.reason);
-        assert_eq!(record.work(TimestampMs(0), false).expect("hit").0, WorkloadImpact::Stopped);
+        assert_eq!(
+            record.workload_impact(TimestampMs(0), false).expect("hit").0,
+            WorkloadImpact::Stopped
+        );
     }
 
     #[test]
     fn contained_ecc_error_does_not_stop_work_on_other_mig_instances() {
         let work = |xids: &[u64], in_part| {
             let mut record = HealthRecord::default();
-            xids.iter().for_each(|xid| record.note(Symptom::Xid(*xid), TimestampMs(1), ""));
-            record.work(TimestampMs(0), in_part).expect("hit").0
+            xids.iter().for_each(|xid| record.add_symptom(Symptom::Xid(*xid), TimestampMs(1), ""));
+            record.workload_impact(TimestampMs(0), in_part).expect("hit").0
         };
         assert_eq!(work(&[48], false), WorkloadImpact::Stopped);
         assert_eq!(work(&[48, 94], true), WorkloadImpact::Excused);
@@ -360,17 +376,17 @@ mod tests {
     #[test]
     fn schedulable_device_shows_only_symptoms_needing_operator_attention() {
         let mut record = HealthRecord::default();
-        let symptom = |record: &HealthRecord| record.verdict().expect("a sign").sign;
+        let symptom = |record: &HealthRecord| record.verdict().expect("a sign").symptom;
         for programs in [13, 45, 77_777] {
-            record.note(Symptom::Xid(programs), TimestampMs(1), "");
+            record.add_symptom(Symptom::Xid(programs), TimestampMs(1), "");
             assert_eq!(symptom(&record), None, "{programs}");
         }
-        record.note(Symptom::Slowed, TimestampMs(1), "hardware: too hot");
-        record.note(Symptom::Xid(31), TimestampMs(2), "");
+        record.add_symptom(Symptom::Slowed, TimestampMs(1), "hardware: too hot");
+        record.add_symptom(Symptom::Xid(31), TimestampMs(2), "");
         let words = "clocks throttled by hardware";
         assert_eq!(symptom(&record).as_deref(), Some(words), "without what changes");
         assert!(record.verdict().expect("a sign").reason.contains("too hot"));
-        record.note(Symptom::Xid(79), TimestampMs(2), "");
+        record.add_symptom(Symptom::Xid(79), TimestampMs(2), "");
         assert_eq!(symptom(&record), None, "it is withheld, which says more");
     }
 
@@ -381,7 +397,7 @@ mod tests {
             remap_pending: Some(true),
             remap_failed: Some(true),
             ecc_uncorrected: Some(3),
-            slowed: Some("hardware: too hot".into()),
+            throttle_reasons: Some("hardware: too hot".into()),
             fault: Some("GPU is lost".into()),
             ..at(1)
         };
@@ -397,7 +413,7 @@ mod tests {
         assert_eq!(shown, all);
         let well = DeviceSample {
             ecc_uncorrected: Some(0),
-            slowed: Some("power cap".into()),
+            throttle_reasons: Some("power cap".into()),
             remap_pending: Some(false),
             ..at(1)
         };

@@ -68,10 +68,10 @@ pub enum HealthAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WorkloadImpact {
     /// The workload is not affected.
-    Untouched,
+    Unaffected,
     /// The workload probably caused the symptom. If it fails, the symptom is included in its
     /// failure message.
-    Own,
+    CausedByWorkload,
     /// The workload keeps running. If it fails, that counts as an infrastructure error and it is
     /// retried elsewhere.
     Excused,
@@ -100,12 +100,12 @@ pub enum ClearCondition {
 /// One row of the health rule table.
 #[derive(Debug)]
 pub struct HealthRule {
-    pub sign: Symptom,
+    pub symptom: Symptom,
     /// A short description of the symptom, shown in the reason.
-    pub means: &'static str,
+    pub summary: &'static str,
     pub action: HealthAction,
-    pub work: WorkloadImpact,
-    pub until: ClearCondition,
+    pub impact: WorkloadImpact,
+    pub cleared_by: ClearCondition,
     /// What an operator should do. Empty if no action is needed.
     pub remedy: &'static str,
     /// Where the rule comes from.
@@ -128,7 +128,7 @@ pub enum RuleSource {
     /// NVIDIA's Fabric Manager user guide.
     FabricManager,
     /// Runyard's own rule, with no external source.
-    Own,
+    Runyard,
 }
 
 const RESET: &str = "reset the GPU when idle: stop the agent, run `nvidia-smi -r`, start the agent";
@@ -148,11 +148,11 @@ const fn xid(
 ) -> HealthRule {
     let (action, impact, cleared_by) = policy;
     HealthRule {
-        sign: Symptom::Xid(number),
-        means: summary,
+        symptom: Symptom::Xid(number),
+        summary,
         action,
-        work: impact,
-        until: cleared_by,
+        impact,
+        cleared_by,
         remedy,
         source,
     }
@@ -160,7 +160,7 @@ const fn xid(
 
 /// Policy for application errors, which leave the device healthy.
 const APPLICATION_ERROR: SymptomPolicy =
-    (HealthAction::Warn, WorkloadImpact::Own, ClearCondition::Hour);
+    (HealthAction::Warn, WorkloadImpact::CausedByWorkload, ClearCondition::Hour);
 /// Policy for errors that make the device unusable until it is reset.
 const BROKEN: SymptomPolicy =
     (HealthAction::Cordon, WorkloadImpact::Stopped, ClearCondition::Reset);
@@ -171,7 +171,8 @@ const DEGRADED: SymptomPolicy =
     (HealthAction::Cordon, WorkloadImpact::Excused, ClearCondition::Reset);
 /// Policy for errors whose number alone does not show a fault. Another symptom does if there is
 /// one.
-const NOTICE: SymptomPolicy = (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Hour);
+const NOTICE: SymptomPolicy =
+    (HealthAction::Warn, WorkloadImpact::Unaffected, ClearCondition::Hour);
 
 /// All health rules. An XID without a rule causes a warning for one hour.
 ///
@@ -190,7 +191,7 @@ pub const RULES: &[HealthRule] = &[
     xid(
         45,
         "kernels aborted, for example after a kill",
-        (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Hour),
+        (HealthAction::Warn, WorkloadImpact::Unaffected, ClearCondition::Hour),
         "",
         RuleSource::Plugin,
     ),
@@ -202,7 +203,7 @@ pub const RULES: &[HealthRule] = &[
     xid(
         63,
         "a faulty memory row will be remapped",
-        (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Reset),
+        (HealthAction::Warn, WorkloadImpact::Unaffected, ClearCondition::Reset),
         RESET,
         RuleSource::Catalogue,
     ),
@@ -225,7 +226,7 @@ pub const RULES: &[HealthRule] = &[
     xid(
         92,
         "high rate of corrected memory errors",
-        (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Reset),
+        (HealthAction::Warn, WorkloadImpact::Unaffected, ClearCondition::Reset),
         RESET,
         RuleSource::Catalogue,
     ),
@@ -268,176 +269,176 @@ pub const RULES: &[HealthRule] = &[
     xid(156, "a hardware resource was retired", DEGRADED, RESET, RuleSource::Catalogue),
     xid(158, "fatal timeout in the GPU", BROKEN, RESET, RuleSource::Catalogue),
     HealthRule {
-        sign: Symptom::ResetRequired,
-        means: "the driver asks for a reset of the device",
+        symptom: Symptom::ResetRequired,
+        summary: "the driver asks for a reset of the device",
         action: HealthAction::Cordon,
-        work: WorkloadImpact::Excused,
-        until: ClearCondition::Reset,
+        impact: WorkloadImpact::Excused,
+        cleared_by: ClearCondition::Reset,
         remedy: RESET,
         source: RuleSource::Nvml,
     },
     HealthRule {
-        sign: Symptom::RebootRequired,
-        means: "the driver asks for a reboot of the host",
+        symptom: Symptom::RebootRequired,
+        summary: "the driver asks for a reboot of the host",
         action: HealthAction::Drain,
-        work: WorkloadImpact::Excused,
-        until: ClearCondition::Reset,
+        impact: WorkloadImpact::Excused,
+        cleared_by: ClearCondition::Reset,
         remedy: REBOOT,
         source: RuleSource::Nvml,
     },
     HealthRule {
-        sign: Symptom::NvlinkFailed,
-        means: "fatal NVLink error",
+        symptom: Symptom::NvlinkFailed,
+        summary: "fatal NVLink error",
         action: HealthAction::Cordon,
-        work: WorkloadImpact::Excused,
-        until: ClearCondition::Reset,
+        impact: WorkloadImpact::Excused,
+        cleared_by: ClearCondition::Reset,
         remedy: RESET,
         source: RuleSource::Catalogue,
     },
     HealthRule {
-        sign: Symptom::SwitchError,
-        means: "non-fatal NVSwitch error",
+        symptom: Symptom::SwitchError,
+        summary: "non-fatal NVSwitch error",
         action: HealthAction::Warn,
-        work: WorkloadImpact::Untouched,
-        until: ClearCondition::Hour,
+        impact: WorkloadImpact::Unaffected,
+        cleared_by: ClearCondition::Hour,
         remedy: "",
         source: RuleSource::FabricManager,
     },
     HealthRule {
-        sign: Symptom::SwitchPortFailed,
-        means: "an NVSwitch port failed",
+        symptom: Symptom::SwitchPortFailed,
+        summary: "an NVSwitch port failed",
         action: HealthAction::Warn,
-        work: WorkloadImpact::Untouched,
-        until: ClearCondition::Reset,
+        impact: WorkloadImpact::Unaffected,
+        cleared_by: ClearCondition::Reset,
         remedy: "reboot the host when it is idle; a GPU on that port is withheld for its own XID",
         source: RuleSource::FabricManager,
     },
     HealthRule {
-        sign: Symptom::SwitchFailed,
-        means: "the NVSwitch fabric failed",
+        symptom: Symptom::SwitchFailed,
+        summary: "the NVSwitch fabric failed",
         action: HealthAction::Drain,
-        work: WorkloadImpact::Excused,
-        until: ClearCondition::Reset,
+        impact: WorkloadImpact::Excused,
+        cleared_by: ClearCondition::Reset,
         remedy: "reboot the host; if the error recurs, have its GPU board serviced",
         source: RuleSource::FabricManager,
     },
     HealthRule {
-        sign: Symptom::Missing,
-        means: "the driver has lost the device",
+        symptom: Symptom::Missing,
+        summary: "the driver has lost the device",
         action: HealthAction::Cordon,
-        work: WorkloadImpact::Stopped,
-        until: ClearCondition::Gone,
+        impact: WorkloadImpact::Stopped,
+        cleared_by: ClearCondition::Gone,
         remedy: REBOOT,
         source: RuleSource::Nvml,
     },
     HealthRule {
-        sign: Symptom::Silent,
-        means: "the driver is not responding",
+        symptom: Symptom::Silent,
+        summary: "the driver is not responding",
         action: HealthAction::Cordon,
-        work: WorkloadImpact::Untouched,
-        until: ClearCondition::Gone,
+        impact: WorkloadImpact::Unaffected,
+        cleared_by: ClearCondition::Gone,
         remedy: "check that `nvidia-smi` works; if not, reload the driver or reboot the host",
-        source: RuleSource::Own,
+        source: RuleSource::Runyard,
     },
     HealthRule {
-        sign: Symptom::Fault,
-        means: "the device is responding abnormally",
+        symptom: Symptom::Fault,
+        summary: "the device is responding abnormally",
         action: HealthAction::Cordon,
-        work: WorkloadImpact::Excused,
-        until: ClearCondition::Gone,
+        impact: WorkloadImpact::Excused,
+        cleared_by: ClearCondition::Gone,
         remedy: REBOOT,
         source: RuleSource::Nvml,
     },
     HealthRule {
-        sign: Symptom::RemapPending,
-        means: "a faulty memory row is waiting to be remapped",
+        symptom: Symptom::RemapPending,
+        summary: "a faulty memory row is waiting to be remapped",
         action: HealthAction::Warn,
-        work: WorkloadImpact::Untouched,
-        until: ClearCondition::Gone,
+        impact: WorkloadImpact::Unaffected,
+        cleared_by: ClearCondition::Gone,
         remedy: RESET,
         source: RuleSource::Dcgm,
     },
     HealthRule {
-        sign: Symptom::RemapFailed,
-        means: "a faulty memory row cannot be remapped",
+        symptom: Symptom::RemapFailed,
+        summary: "a faulty memory row cannot be remapped",
         action: HealthAction::Drain,
-        work: WorkloadImpact::Excused,
-        until: ClearCondition::Gone,
+        impact: WorkloadImpact::Excused,
+        cleared_by: ClearCondition::Gone,
         remedy: REPLACE,
         source: RuleSource::Dcgm,
     },
     HealthRule {
-        sign: Symptom::Uncorrected,
-        means: "uncorrectable memory errors",
+        symptom: Symptom::Uncorrected,
+        summary: "uncorrectable memory errors",
         action: HealthAction::Cordon,
-        work: WorkloadImpact::Excused,
-        until: ClearCondition::Gone,
+        impact: WorkloadImpact::Excused,
+        cleared_by: ClearCondition::Gone,
         remedy: RESET,
         source: RuleSource::Dcgm,
     },
     HealthRule {
-        sign: Symptom::Slowed,
-        means: "clocks throttled by hardware",
+        symptom: Symptom::Slowed,
+        summary: "clocks throttled by hardware",
         action: HealthAction::Warn,
-        work: WorkloadImpact::Untouched,
+        impact: WorkloadImpact::Unaffected,
         // Throttling can come and go from second to second.
-        until: ClearCondition::Hour,
+        cleared_by: ClearCondition::Hour,
         remedy: "check the device's cooling and power supply",
         source: RuleSource::Dcgm,
     },
     HealthRule {
-        sign: Symptom::WrongResults,
-        means: "the device returns wrong results",
+        symptom: Symptom::WrongResults,
+        summary: "the device returns wrong results",
         action: HealthAction::Cordon,
-        work: WorkloadImpact::Excused,
-        until: ClearCondition::Reset,
+        impact: WorkloadImpact::Excused,
+        cleared_by: ClearCondition::Reset,
         remedy: "verify its recent results; reset the device (reboot if persistence mode is off), and replace it if the error recurs",
-        source: RuleSource::Own,
+        source: RuleSource::Runyard,
     },
     HealthRule {
-        sign: Symptom::CheckFails,
-        means: "the self-test failed with an error",
+        symptom: Symptom::CheckFails,
+        summary: "the self-test failed with an error",
         action: HealthAction::Cordon,
-        work: WorkloadImpact::Excused,
-        until: ClearCondition::Checked,
+        impact: WorkloadImpact::Excused,
+        cleared_by: ClearCondition::Checked,
         remedy: RESET,
-        source: RuleSource::Own,
+        source: RuleSource::Runyard,
     },
     HealthRule {
-        sign: Symptom::CheckHangs,
-        means: "the self-test timed out",
+        symptom: Symptom::CheckHangs,
+        summary: "the self-test timed out",
         action: HealthAction::Cordon,
-        work: WorkloadImpact::Excused,
-        until: ClearCondition::Checked,
+        impact: WorkloadImpact::Excused,
+        cleared_by: ClearCondition::Checked,
         remedy: RESET,
-        source: RuleSource::Own,
+        source: RuleSource::Runyard,
     },
     HealthRule {
-        sign: Symptom::NoCuda,
-        means: "CUDA cannot start on the device",
+        symptom: Symptom::NoCuda,
+        summary: "CUDA cannot start on the device",
         action: HealthAction::Warn,
-        work: WorkloadImpact::Untouched,
-        until: ClearCondition::Checked,
+        impact: WorkloadImpact::Unaffected,
+        cleared_by: ClearCondition::Checked,
         remedy: "reboot the host after a driver upgrade; check that the agent may open `/dev/nvidia*`",
-        source: RuleSource::Own,
+        source: RuleSource::Runyard,
     },
     HealthRule {
-        sign: Symptom::CudaNotReady,
-        means: "the host is not ready for CUDA",
+        symptom: Symptom::CudaNotReady,
+        summary: "the host is not ready for CUDA",
         action: HealthAction::Cordon,
-        work: WorkloadImpact::Excused,
-        until: ClearCondition::CudaStarts,
+        impact: WorkloadImpact::Excused,
+        cleared_by: ClearCondition::CudaStarts,
         remedy: "start `nvidia-fabricmanager` on an NVSwitch system; reboot the host after a driver upgrade",
-        source: RuleSource::Own,
+        source: RuleSource::Runyard,
     },
     HealthRule {
-        sign: Symptom::SlowCopies,
-        means: "host-to-device copies are slower than one PCIe lane",
+        symptom: Symptom::SlowCopies,
+        summary: "host-to-device copies are slower than one PCIe lane",
         action: HealthAction::Warn,
-        work: WorkloadImpact::Untouched,
-        until: ClearCondition::Checked,
+        impact: WorkloadImpact::Unaffected,
+        cleared_by: ClearCondition::Checked,
         remedy: "check the link width with `nvidia-smi -q -d PCIE`, and that the card is seated properly",
-        source: RuleSource::Own,
+        source: RuleSource::Runyard,
     },
 ];
 
@@ -445,15 +446,15 @@ pub const RULES: &[HealthRule] = &[
 static UNLISTED: HealthRule = xid(
     0,
     "an error with no health rule",
-    (HealthAction::Warn, WorkloadImpact::Untouched, ClearCondition::Hour),
+    (HealthAction::Warn, WorkloadImpact::Unaffected, ClearCondition::Hour),
     "look it up in NVIDIA's XID catalog",
-    RuleSource::Own,
+    RuleSource::Runyard,
 );
 
 impl HealthRule {
     /// Returns whether the rule has a specific remedy for an operator to apply.
     pub(crate) fn has_remedy(&self) -> bool {
-        !self.remedy.is_empty() && self.sign != UNLISTED.sign
+        !self.remedy.is_empty() && self.symptom != UNLISTED.symptom
     }
 }
 
@@ -480,7 +481,7 @@ impl Symptom {
 
     /// Returns the rule for this symptom.
     pub fn rule(self) -> &'static HealthRule {
-        RULES.iter().find(|rule| rule.sign == self).unwrap_or(&UNLISTED)
+        RULES.iter().find(|rule| rule.symptom == self).unwrap_or(&UNLISTED)
     }
 }
 

@@ -101,7 +101,7 @@ pub(crate) fn serve(library: Option<PathBuf>) {
 
         // Register listeners before reporting the devices, so that no event on a known device is
         // missed.
-        for (info, _) in devices.iter().filter(|(info, _)| info.slice_of.is_none()) {
+        for (info, _) in devices.iter().filter(|(info, _)| info.mig_parent.is_none()) {
             if !listeners.contains_key(&info.uuid)
                 && let Some(is_listening) = start_listener(nvml, info)
             {

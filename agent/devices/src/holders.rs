@@ -180,7 +180,7 @@ mod tests {
         let usage = |at: usize| {
             let own =
                 BTreeMap::from([("GPU-1".into(), holders.on_device("GPU-1")[at].usage.clone())]);
-            let sum = WorkerDeviceUsage(own).sums().remove(0);
+            let sum = WorkerDeviceUsage(own).summaries().remove(0);
             (sum.energy_joules, sum.memory_peak)
         };
         assert_eq!([usage(0), usage(1)], [(Some(400.0), None), (Some(200.0), Some(ByteSize(20)))]);

@@ -29,7 +29,7 @@ pub(crate) struct LoggedXid {
     /// error.
     pub(crate) line: u64,
     pub(crate) address: PciAddress,
-    pub(crate) sign: Symptom,
+    pub(crate) symptom: Symptom,
     pub(crate) detail: String,
     /// The time of the previous read of the log. The error occurred after it.
     pub(crate) after: TimestampMs,
@@ -39,8 +39,8 @@ impl LoggedXid {
     /// Returns whether the error belongs to the device `info`. Errors of MIG instances belong to
     /// the parent device, and errors of an NVSwitch to every device.
     pub(crate) fn concerns(&self, info: &DeviceInfo) -> bool {
-        info.slice_of.is_none()
-            && (self.sign.is_switch_error()
+        info.mig_parent.is_none()
+            && (self.symptom.is_switch_error()
                 || info.pci.as_deref().and_then(PciAddress::parse) == Some(self.address))
     }
 }
@@ -113,7 +113,7 @@ fn parse_errors(line: &str, after: TimestampMs) -> Option<Vec<LoggedXid>> {
     };
 
     let line = head.split(',').nth(1)?.parse().ok()?;
-    let error = |(symptom, detail)| LoggedXid { line, address, sign: symptom, detail, after };
+    let error = |(symptom, detail)| LoggedXid { line, address, symptom, detail, after };
     Some(symptoms.into_iter().flatten().map(error).collect())
 }
 
@@ -152,23 +152,23 @@ fn switch_symptom(number: u64, message: &str) -> Option<Symptom> {
 pub struct DeviceErrorCount {
     /// A name such as `GPU 0`, or the PCI address if the driver does not list the device.
     pub device: String,
-    pub sign: Symptom,
-    pub times: usize,
+    pub symptom: Symptom,
+    pub count: usize,
 }
 
 /// Counts the errors in the kernel log by device and kind.
 pub(crate) fn count_errors(log: &mut KernelLog, devices: &[DeviceInfo]) -> Vec<DeviceErrorCount> {
     let mut counts: Vec<DeviceErrorCount> = Vec::new();
     for error in log.read_new_errors() {
-        let symptom = error.sign;
+        let symptom = error.symptom;
         let device = match devices.iter().find(|info| error.concerns(info)) {
             _ if symptom.is_switch_error() => format!("NVSwitch {}", error.address),
             Some(info) => format!("GPU {}", info.index),
             None => error.address.to_string(),
         };
-        match counts.iter_mut().find(|count| count.device == device && count.sign == symptom) {
-            Some(count) => count.times += 1,
-            None => counts.push(DeviceErrorCount { device, sign: symptom, times: 1 }),
+        match counts.iter_mut().find(|count| count.device == device && count.symptom == symptom) {
+            Some(count) => count.count += 1,
+            None => counts.push(DeviceErrorCount { device, symptom, count: 1 }),
         }
     }
     counts
@@ -197,7 +197,7 @@ mod tests {
         let mut read_new_errors = || -> Vec<(u64, String, Symptom)> {
             log.read_new_errors()
                 .iter()
-                .map(|one| (one.line, one.address.to_string(), one.sign))
+                .map(|one| (one.line, one.address.to_string(), one.symptom))
                 .collect()
         };
         let error = |line, address: &str, xid| (line, address.to_owned(), Symptom::Xid(xid));
@@ -215,7 +215,7 @@ mod tests {
             DeviceInfo { index: 3, pci: Some("00000000:3B:00.0".into()), ..DeviceInfo::default() };
         let mut log = KernelLog::open(&path).expect("opened");
         let past = count_errors(&mut log, &[known]);
-        let told = past.iter().map(|past| (past.device.as_str(), past.sign, past.times));
+        let told = past.iter().map(|past| (past.device.as_str(), past.symptom, past.count));
         let xid = Symptom::Xid;
         let all = [
             ("GPU 3", xid(79), 1),

@@ -116,9 +116,12 @@ impl NvmlReader {
 
             info.index = index;
             // 1 means that MIG mode is enabled.
-            info.divided = device.mig_mode().is_ok_and(|mode| mode.current == 1);
-            let mig_instances =
-                if info.divided { self.mig_instances(&device, &info, at) } else { Vec::new() };
+            info.is_mig_enabled = device.mig_mode().is_ok_and(|mode| mode.current == 1);
+            let mig_instances = if info.is_mig_enabled {
+                self.mig_instances(&device, &info, at)
+            } else {
+                Vec::new()
+            };
 
             let [sent, received] = self.pcie.entry(info.uuid.clone()).or_default();
             let sample = DeviceSample {
@@ -176,8 +179,8 @@ impl NvmlReader {
                 uuid: uuid.clone(),
                 model: instance.name().unwrap_or_else(|_| parent_info.model.clone()),
                 memory: Some(memory.total),
-                slice_of: Some(parent_info.uuid.clone()),
-                divided: false,
+                mig_parent: Some(parent_info.uuid.clone()),
+                is_mig_enabled: false,
                 files: device_files::mig_instance_files(self.nvml, parent, &instance, &mig_minors),
                 ..parent_info.clone()
             };
@@ -288,7 +291,7 @@ fn read_sample(
         energy_joules: millijoules.map(|mj| mj as f64 / 1_000.0),
         sm_clock_mhz: device.clock_info(Clock::SM).ok(),
         memory_clock_mhz: device.clock_info(Clock::Memory).ok(),
-        slowed: throttle_reasons.map(describe_throttling),
+        throttle_reasons: throttle_reasons.map(describe_throttling),
         pcie_sent: field_value(field_id::NVML_FI_DEV_PCIE_COUNT_TX_BYTES).map(ByteSize),
         pcie_received: field_value(field_id::NVML_FI_DEV_PCIE_COUNT_RX_BYTES).map(ByteSize),
         pcie_replays: field_value(field_id::NVML_FI_DEV_PCIE_REPLAY_COUNTER),

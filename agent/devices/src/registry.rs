@@ -126,11 +126,11 @@ impl DeviceRegistry {
             for info in saved_devices.filter(|info| error.concerns(info)) {
                 tracing::warn!(
                     uuid = info.uuid,
-                    error = %error.sign,
+                    error = %error.symptom,
                     "GPU error occurred while the agent was down"
                 );
                 let record = persisted.records.entry(info.uuid.clone()).or_default();
-                record.note(error.sign, at, &error.detail);
+                record.add_symptom(error.symptom, at, &error.detail);
             }
         }
 
@@ -143,7 +143,8 @@ impl DeviceRegistry {
         };
         let devices = persisted.devices.into_iter().map(with_empty_sample).collect();
 
-        let drains = |(uuid, record): (&String, &HealthRecord)| (uuid.clone(), record.drains());
+        let drains =
+            |(uuid, record): (&String, &HealthRecord)| (uuid.clone(), record.requires_drain());
         let restored = persisted.records.iter().map(drains).collect();
         // If the log has no errors, use 0 so that any later error counts as new.
         let last_log_line = logged_errors.map(|errors| errors.last().map_or(0, |error| error.line));
@@ -171,8 +172,8 @@ impl DeviceRegistry {
         at: TimestampMs,
     ) {
         self.update_occupants(occupants);
-        for (info, sample) in polled.iter().filter(|(info, _)| info.slice_of.is_none()) {
-            self.records.entry(info.uuid.clone()).or_default().read(sample);
+        for (info, sample) in polled.iter().filter(|(info, _)| info.mig_parent.is_none()) {
+            self.records.entry(info.uuid.clone()).or_default().apply_sample(sample);
         }
         for (info, sample) in &polled {
             self.holders.add_sample(info, sample);
@@ -189,7 +190,7 @@ impl DeviceRegistry {
             // If a missing MIG instance's parent is present, the device was repartitioned, so drop
             // the instance.
             !is_listed(&info.uuid)
-                && !info.slice_of.as_deref().is_some_and(is_listed)
+                && !info.mig_parent.as_deref().is_some_and(is_listed)
                 && (is_tracked || requires_drain || self.poll_count < RESTORED_POLLS)
         });
         let missing: Vec<_> = missing.map(|(info, sample)| (info, empty_sample(&sample))).collect();
@@ -200,9 +201,9 @@ impl DeviceRegistry {
             let since = *self.missing_since.entry(info.physical_uuid().to_owned()).or_insert(at);
             let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
             if at.since(since).0 < LOST_AFTER_MS {
-                record.note(Symptom::Fault, at, "the driver no longer lists it");
+                record.add_symptom(Symptom::Fault, at, "the driver no longer lists it");
             } else {
-                record.note(Symptom::Missing, at, "");
+                record.add_symptom(Symptom::Missing, at, "");
             }
         }
 
@@ -239,13 +240,13 @@ impl DeviceRegistry {
         for (info, sample) in &mut self.devices {
             *sample = empty_sample(sample);
             let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
-            record.note(Symptom::Silent, at, reason);
+            record.add_symptom(Symptom::Silent, at, reason);
         }
     }
 
     /// Records an XID reported by the driver.
     pub(crate) fn record_xid(&mut self, uuid: &str, number: u64, at: TimestampMs) {
-        self.records.entry(uuid.to_owned()).or_default().note(Symptom::Xid(number), at, "");
+        self.records.entry(uuid.to_owned()).or_default().add_symptom(Symptom::Xid(number), at, "");
     }
 
     /// Records errors from the kernel log, skipping those that the driver has already reported,
@@ -255,8 +256,8 @@ impl DeviceRegistry {
             self.last_log_line = Some(error.line);
             for (info, _) in self.devices.iter().filter(|(info, _)| error.concerns(info)) {
                 let record = self.records.entry(info.uuid.clone()).or_default();
-                if !record.is_new_since(error.sign, error.after) {
-                    record.note(error.sign, at, &error.detail);
+                if !record.is_new_since(error.symptom, error.after) {
+                    record.add_symptom(error.symptom, at, &error.detail);
                 }
             }
         }
@@ -264,7 +265,7 @@ impl DeviceRegistry {
 
     /// Records that the driver has lost a device.
     pub(crate) fn record_lost(&mut self, uuid: &str, at: TimestampMs) {
-        self.records.entry(uuid.to_owned()).or_default().note(Symptom::Missing, at, "");
+        self.records.entry(uuid.to_owned()).or_default().add_symptom(Symptom::Missing, at, "");
         // Skip the grace period.
         self.missing_since.insert(uuid.to_owned(), TimestampMs(0));
     }
@@ -279,19 +280,19 @@ impl DeviceRegistry {
         let check = match outcome {
             CheckOutcome::Cancelled => return,
             CheckOutcome::Unknown(summary) => {
-                DeviceCheck { at, passed: None, found: summary, copied: None }
+                DeviceCheck { at, passed: None, summary, copy_rate: None }
             }
-            CheckOutcome::Done { copied: copy_rate, sign: symptom } => {
+            CheckOutcome::Done { copy_rate, symptom } => {
                 record.record_passed_check();
                 let passed = Some(symptom.is_none());
                 let summary = match &symptom {
                     None => "compute and copy tests passed".to_owned(),
                     Some((symptom, detail)) => {
-                        record.note(*symptom, at, detail);
-                        format!("{}: {detail}", symptom.rule().means)
+                        record.add_symptom(*symptom, at, detail);
+                        format!("{}: {detail}", symptom.rule().summary)
                     }
                 };
-                DeviceCheck { at, passed, found: summary, copied: copy_rate.map(ByteSize) }
+                DeviceCheck { at, passed, summary, copy_rate: copy_rate.map(ByteSize) }
             }
         };
         self.checks.insert(uuid.to_owned(), check);
@@ -316,9 +317,9 @@ impl DeviceRegistry {
             let shares = holders.iter().filter_map(share).collect();
 
             let verdict = self.records.get(info.physical_uuid()).and_then(HealthRecord::verdict);
-            let symptom = verdict.as_ref().and_then(|verdict| verdict.sign.clone());
+            let symptom = verdict.as_ref().and_then(|verdict| verdict.symptom.clone());
             let health = self.health(info, verdict, held_by.is_some());
-            DeviceInfo { held_by, shares, health, sign: symptom, ..info.clone() }
+            DeviceInfo { held_by, shares, health, symptom, ..info.clone() }
         });
         described.collect()
     }
@@ -340,7 +341,7 @@ impl DeviceRegistry {
             (Some(verdict), _) if verdict.action > HealthAction::Warn => {
                 HealthStatus::Faulty(verdict.reason)
             }
-            _ if info.divided => {
+            _ if info.is_mig_enabled => {
                 HealthStatus::Busy("partitioned: its MIG instances are offered instead".into())
             }
             (_, Some(occupant)) => HealthStatus::Busy(occupant),
@@ -385,9 +386,10 @@ impl DeviceRegistry {
     }
 
     /// Returns the reason to drain the host, if any device's health requires it.
-    pub(crate) fn drains(&self) -> Option<String> {
+    pub(crate) fn drain_reason(&self) -> Option<String> {
         let drain_reason = |(info, _): &(DeviceInfo, DeviceSample)| {
-            let record = self.records.get(info.physical_uuid()).filter(|record| record.drains())?;
+            let record =
+                self.records.get(info.physical_uuid()).filter(|record| record.requires_drain())?;
             Some(format!("GPU {}: {}", info.index, record.verdict()?.reason))
         };
         self.devices.iter().find_map(drain_reason)
@@ -395,11 +397,12 @@ impl DeviceRegistry {
 
     /// Returns the most severe impact on `worker` of the symptoms seen since it acquired its
     /// devices.
-    pub(crate) fn work(&self, worker: &WorkerKey) -> Option<(WorkloadImpact, String)> {
+    pub(crate) fn workload_impact(&self, worker: &WorkerKey) -> Option<(WorkloadImpact, String)> {
         let impacts = self.holders.held_by(worker).filter_map(|(uuid, holder)| {
             let (info, _) = self.devices.iter().find(|(info, _)| info.uuid == *uuid)?;
             let record = self.records.get(info.physical_uuid())?;
-            let (impact, description) = record.work(holder.since, info.slice_of.is_some())?;
+            let (impact, description) =
+                record.workload_impact(holder.since, info.mig_parent.is_some())?;
             // The driver does not say which process on a device caused an error.
             let shared = if holder.share.is_some() { ", shared with other tasks" } else { "" };
             Some((impact, format!("GPU {} ({uuid}{shared}): {description}", info.index)))
@@ -408,14 +411,14 @@ impl DeviceRegistry {
     }
 
     /// Returns the device utilization of `worker` so far.
-    pub(crate) fn uses(&self, worker: &WorkerKey) -> WorkerDeviceUsage {
+    pub(crate) fn worker_usage(&self, worker: &WorkerKey) -> WorkerDeviceUsage {
         let held = self.holders.held_by(worker);
         WorkerDeviceUsage(held.map(|(uuid, holder)| (uuid.clone(), holder.usage.clone())).collect())
     }
 
     /// Returns the processes on a device, regardless of owner, with a description. Returns `None`
     /// if the device is empty or its state is unknown.
-    pub(crate) fn left_on(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
+    pub(crate) fn leftover_processes(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
         let (_, sample) = self.devices.iter().find(|(info, _)| info.uuid == uuid)?;
         let description = self.occupants.get(uuid)?;
         Some((sample.processes.clone().unwrap_or_default(), description.clone()))
@@ -576,7 +579,7 @@ mod tests {
                     TimestampMs(3_000 + look),
                 );
             }
-            next.drains()
+            next.drain_reason()
         };
         assert!(next_sees("b").expect("it drains").contains("XID 79"));
         assert_eq!(next_sees("c"), None, "it was given other devices");

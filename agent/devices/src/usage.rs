@@ -24,16 +24,16 @@ pub struct DeviceUse {
     pub time: DurationMs,
     /// The part of `time` without samples, for example while no agent was running. Only energy is
     /// known for this part.
-    pub unread: DurationMs,
+    pub unsampled: DurationMs,
     /// The fraction of time in which a kernel was running, from 0 to 1.
     pub utilization_ratio: Option<f64>,
     /// Utilization in up to 64 consecutive buckets of equal length. `None` for a bucket without
     /// samples.
-    pub utilization_parts: Vec<Option<f64>>,
+    pub utilization_buckets: Vec<Option<f64>>,
     pub memory_peak: Option<ByteSize>,
     pub energy_joules: Option<f64>,
     /// Total time for which the clocks were throttled.
-    pub slowed: Option<DurationMs>,
+    pub throttled: Option<DurationMs>,
 }
 
 /// A worker's device usage so far, in a serializable form from which another agent can resume.
@@ -42,7 +42,7 @@ pub struct WorkerDeviceUsage(pub(crate) BTreeMap<String, UsageAccumulator>);
 
 impl WorkerDeviceUsage {
     /// Returns a summary for each device that has been sampled.
-    pub fn sums(&self) -> Vec<DeviceUse> {
+    pub fn summaries(&self) -> Vec<DeviceUse> {
         let sampled = self.0.iter().filter(|(_, usage)| usage.last.is_some());
         sampled.map(|(uuid, usage)| usage.summary(uuid)).collect()
     }
@@ -102,7 +102,7 @@ impl UsageAccumulator {
         if is_gap {
             return;
         }
-        if let Some(reasons) = &sample.slowed {
+        if let Some(reasons) = &sample.throttle_reasons {
             *self.throttled_ms.get_or_insert(0) += if reasons.is_empty() { 0 } else { interval_ms };
         }
         if let Some(ratio) = sample.utilization_ratio {
@@ -139,12 +139,12 @@ impl UsageAccumulator {
         DeviceUse {
             uuid: uuid.to_owned(),
             time: self.last.map_or(DurationMs::ZERO, |(at, _)| at.since(self.since)),
-            unread: DurationMs(self.unsampled_ms),
+            unsampled: DurationMs(self.unsampled_ms),
             utilization_ratio: ratio(&(busy, observed)),
-            utilization_parts: self.buckets.iter().map(ratio).collect(),
+            utilization_buckets: self.buckets.iter().map(ratio).collect(),
             memory_peak: self.memory_peak,
             energy_joules: self.energy_joules,
-            slowed: self.throttled_ms.map(DurationMs),
+            throttled: self.throttled_ms.map(DurationMs),
         }
     }
 }
@@ -164,22 +164,26 @@ mod tests {
                 utilization_ratio: Some(if busy { 1.0 } else { 0.0 }),
                 memory_used: Some(ByteSize(if second == 70 { 9 } else { 3 })),
                 energy_joules: Some(1_000.0 + second as f64 * 300.0),
-                slowed: Some(if second % 4 == 1 { "power cap".into() } else { String::new() }),
+                throttle_reasons: Some(if second % 4 == 1 {
+                    "power cap".into()
+                } else {
+                    String::new()
+                }),
                 ..DeviceSample::default()
             });
         }
         let sum = usage.summary("GPU-1");
-        assert_eq!((sum.time, sum.unread), (DurationMs(WEEK * 1_000), DurationMs::ZERO));
+        assert_eq!((sum.time, sum.unsampled), (DurationMs(WEEK * 1_000), DurationMs::ZERO));
         let ratio = sum.utilization_ratio.expect("told");
         assert!((ratio - 0.5).abs() < 0.001, "{ratio}");
-        let buckets: Vec<f64> = sum.utilization_parts.iter().flatten().copied().collect();
-        assert_eq!(buckets.len(), sum.utilization_parts.len(), "each is known");
+        let buckets: Vec<f64> = sum.utilization_buckets.iter().flatten().copied().collect();
+        assert_eq!(buckets.len(), sum.utilization_buckets.len(), "each is known");
         assert!((32..=BUCKETS_MAX).contains(&buckets.len()), "{}", buckets.len());
         assert!(buckets[..buckets.len() / 2 - 1].iter().all(|part| *part < 0.01), "{buckets:?}");
         assert!(buckets[buckets.len() / 2 + 1..].iter().all(|part| *part > 0.99), "{buckets:?}");
         assert_eq!(sum.memory_peak, Some(ByteSize(9)));
         assert!((sum.energy_joules.expect("told") - WEEK as f64 * 300.0).abs() < 1.0);
-        assert_eq!(sum.slowed, Some(DurationMs(WEEK / 4 * 1_000)));
+        assert_eq!(sum.throttled, Some(DurationMs(WEEK / 4 * 1_000)));
     }
 
     #[test]
@@ -193,12 +197,12 @@ mod tests {
         usage.add(&at(1_000, None));
         usage.add(&at(2_000, None));
         let sum = usage.summary("GPU-1");
-        assert_eq!((sum.energy_joules, sum.utilization_ratio, sum.slowed), (None, None, None));
+        assert_eq!((sum.energy_joules, sum.utilization_ratio, sum.throttled), (None, None, None));
         usage.add(&at(3_000, Some(200.0)));
         usage.add(&at(603_000, Some(200.0)));
         usage.add(&at(604_000, Some(100.0)));
         let sum = usage.summary("GPU-1");
-        assert_eq!((sum.energy_joules, sum.unread), (Some(300.0), DurationMs(600_000)));
+        assert_eq!((sum.energy_joules, sum.unsampled), (Some(300.0), DurationMs(600_000)));
     }
 
     #[test]
@@ -219,17 +223,17 @@ mod tests {
             serde_json::from_slice(&kept.expect("JSON")).expect("the same");
         let usage = next.get_mut("GPU-1").expect("it is there");
         (2 * HOUR..=3 * HOUR).step_by(1_000).for_each(|ms| usage.add(&at(ms)));
-        let sum = WorkerDeviceUsage(next).sums().remove(0);
-        assert_eq!((sum.time, sum.unread), (DurationMs(3 * HOUR), DurationMs(HOUR)));
+        let sum = WorkerDeviceUsage(next).summaries().remove(0);
+        assert_eq!((sum.time, sum.unsampled), (DurationMs(3 * HOUR), DurationMs(HOUR)));
         assert!((sum.energy_joules.expect("told") - 3.0 * 360_000.0).abs() < 1.0, "{sum:?}");
         assert_eq!(sum.utilization_ratio, Some(1.0), "it worked whenever it was read");
-        let buckets = &sum.utilization_parts;
+        let buckets = &sum.utilization_buckets;
         assert!(buckets.contains(&None) && buckets.iter().flatten().all(|part| *part > 0.99));
 
         // An accumulator without earlier state reports that time as unobserved.
         let mut anew = UsageAccumulator::since(TimestampMs(0));
         (2 * HOUR..=3 * HOUR).step_by(1_000).for_each(|ms| anew.add(&at(ms)));
         let sum = anew.summary("GPU-1");
-        assert_eq!((sum.time, sum.unread), (DurationMs(3 * HOUR), DurationMs(2 * HOUR)));
+        assert_eq!((sum.time, sum.unsampled), (DurationMs(3 * HOUR), DurationMs(2 * HOUR)));
     }
 }

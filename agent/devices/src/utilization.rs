@@ -73,7 +73,7 @@ impl UtilizationWindow {
 
     /// Returns the fraction of the window in which a kernel was running, from 0 to 1. Returns
     /// `None` until one full window has elapsed, or if too little of it was observed.
-    pub fn busy(&self) -> Option<f64> {
+    pub fn busy_ratio(&self) -> Option<f64> {
         let has_elapsed = self
             .first_sample_at
             .is_some_and(|first_sample_at| self.last_sample_at.since(first_sample_at) >= self.span);
@@ -106,12 +106,12 @@ mod tests {
 
     #[test]
     fn gpu_utilization_needs_a_full_window_and_covers_only_the_latest() {
-        assert_eq!(read(seconds(Some(0.0), SPAN)).busy(), None, "a second is missing");
-        assert_eq!(read(seconds(Some(0.0), SPAN + 1)).busy(), Some(0.0));
+        assert_eq!(read(seconds(Some(0.0), SPAN)).busy_ratio(), None, "a second is missing");
+        assert_eq!(read(seconds(Some(0.0), SPAN + 1)).busy_ratio(), Some(0.0));
         let worked_before = seconds(Some(1.0), 10 * SPAN).chain(seconds(Some(0.0), 2 * SPAN));
-        assert_eq!(read(worked_before).busy(), Some(0.0));
+        assert_eq!(read(worked_before).busy_ratio(), Some(0.0));
         let begins = seconds(Some(0.0), SPAN).chain(seconds(Some(1.0), SPAN / 2));
-        let busy = read(begins).busy().expect("known");
+        let busy = read(begins).busy_ratio().expect("known");
         assert!((0.45..=0.55).contains(&busy), "{busy}");
         let long = read(seconds(Some(0.5), 100 * SPAN));
         assert!(long.buckets.len() as u64 <= BUCKETS + 1, "{}", long.buckets.len());
@@ -119,14 +119,14 @@ mod tests {
 
     #[test]
     fn missing_utilization_samples_do_not_count_as_idle() {
-        assert_eq!(read(seconds(None, 3 * SPAN)).busy(), None);
+        assert_eq!(read(seconds(None, 3 * SPAN)).busy_ratio(), None);
         let silent = seconds(Some(0.0), SPAN).chain(seconds(None, SPAN / 4));
-        assert_eq!(read(silent.chain(seconds(Some(0.0), 5))).busy(), None);
+        assert_eq!(read(silent.chain(seconds(Some(0.0), 5))).busy_ratio(), None);
         // The first sample after a pause of the agent does not count either.
         let mut paused = read(seconds(Some(0.0), 1));
         let at = TimestampMs(5_000 + 2 * SPAN * 1_000);
         let late = DeviceSample { at, utilization_ratio: Some(0.0), ..DeviceSample::default() };
         paused.add(&late);
-        assert_eq!(paused.busy(), None);
+        assert_eq!(paused.busy_ratio(), None);
     }
 }

@@ -44,12 +44,12 @@ pub struct GatewayOptions {
     /// the last request byte, or reads none of the body for this long. A client that sends none of
     /// its body for this long gets 408, which does not count as a replica error. A revision
     /// can set its own.
-    pub answer_within: Duration,
+    pub response_timeout: Duration,
     /// Maximum number of concurrent client connections. Further connections wait.
     pub connections_max: usize,
     /// Timeout for receiving a request's headers. It also closes idle connections. Bodies may take
     /// any time as long as they make progress.
-    pub head_within: Duration,
+    pub header_timeout: Duration,
     /// If set, the gateway accepts only TLS. The handshake must end within `head_within`.
     pub tls: Option<Arc<rustls::ServerConfig>>,
 }
@@ -60,7 +60,14 @@ impl GatewayOptions {
     pub fn new(address: SocketAddr, state_dir: PathBuf) -> Self {
         let answer_within = Duration::from_secs(300);
         let head_within = Duration::from_secs(30);
-        Self { address, state_dir, answer_within, connections_max: 10_000, head_within, tls: None }
+        Self {
+            address,
+            state_dir,
+            response_timeout: answer_within,
+            connections_max: 10_000,
+            header_timeout: head_within,
+            tls: None,
+        }
     }
 }
 
@@ -126,7 +133,7 @@ impl Gateway {
         });
         let proxy = Arc::new(Proxy {
             table: ArcSwap::default(),
-            upstream: Arc::new(Upstream::new(options.answer_within)),
+            upstream: Arc::new(Upstream::new(options.response_timeout)),
             upgrades: connections.clone(),
         });
 
@@ -138,7 +145,7 @@ impl Gateway {
             proxy: Arc::clone(&proxy),
             tls: options.tls.map(Into::into),
             connections_max: options.connections_max,
-            header_timeout: options.head_within,
+            header_timeout: options.header_timeout,
             stop: stop.clone(),
             connections: connections.clone(),
         });

@@ -106,7 +106,7 @@ impl Revision {
 
     /// Returns the readiness timeout, if there is one.
     pub(crate) fn readiness_timeout(&self) -> Option<Duration> {
-        Some(Duration::from_millis(self.spec().ready.within_ms))
+        Some(Duration::from_millis(self.spec().ready.timeout_ms))
             .filter(|timeout| !timeout.is_zero())
     }
 

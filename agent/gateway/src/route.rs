@@ -92,7 +92,7 @@ pub struct ReadinessProbe {
     pub path: String,
     /// Timeout for all replicas to become ready, counted from the placement of the first. 0 means
     /// no limit.
-    pub within_ms: u64,
+    pub timeout_ms: u64,
     /// Warm-up requests sent to each replica before any client request, as one JSON object per
     /// line. `path` is required. The optional keys are `method` (default: POST with a body,
     /// otherwise GET), `headers`, `body` (a string is sent as is, anything else as JSON) and

@@ -232,7 +232,7 @@ fn run_worker(
     worker.wait(Duration::from_secs(10)).expect("ended");
     record_step(2);
     assert!(worker.status().expect("readable").expect("a status").success());
-    pool.take_back(&worker).expect("taken back");
+    pool.recycle(&worker).expect("taken back");
     record_step(3);
 }
 
@@ -249,7 +249,7 @@ fn log_seconds(launcher: &Launcher, root: &Path, script: &str) -> f64 {
     let started = Instant::now();
     launcher.launch(worker.path(), &[]).expect("launched");
     let mut watcher = runyard_runtime::notify::WorkerDirWatcher::new().expect("inotify");
-    watcher.worker(&worker).expect("watched");
+    watcher.watch(&worker).expect("watched");
     let mut reader: SpoolReader = worker.output();
 
     let mut dropped_bytes = 0;

@@ -43,7 +43,7 @@ impl Account {
     ///
     /// # Errors
     /// Fails if this process cannot assume the user's identity.
-    pub fn reading<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    pub fn with_fs_identity<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         std::thread::scope(|scope| {
             let builder = std::thread::Builder::new().name("reading".into());
             let handle =
@@ -83,7 +83,8 @@ mod tests {
         let file = dir.path().join("secret");
         std::fs::write(&file, "x").expect("written");
         std::fs::set_permissions(dir.path(), PermissionsExt::from_mode(0o755)).expect("changed");
-        let read = || nobody.reading(|| std::fs::read(&file).map_err(|error| error.kind()));
+        let read =
+            || nobody.with_fs_identity(|| std::fs::read(&file).map_err(|error| error.kind()));
         assert_eq!(read().expect("it can be nobody"), Ok(b"x".to_vec()));
         std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("changed");
         assert_eq!(read().expect("it can be nobody"), Err(io::ErrorKind::PermissionDenied));

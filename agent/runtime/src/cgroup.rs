@@ -8,7 +8,7 @@ mod cpu_weight;
 mod group;
 mod layout;
 
-pub(crate) use group::{WorkerCgroups, holds_pids, short};
+pub(crate) use group::{WorkerCgroups, enforces_pid_limit, errno_name};
 pub use layout::{CgroupHierarchy, CgroupLayout};
 
 /// Returns the name of a worker's cgroup directory below the agent's own cgroup.

@@ -17,7 +17,8 @@ mod start_check;
 mod vulnerabilities;
 
 pub use command::{
-    BindMount, ContainerError, ContainerSpec, NetworkMode, PublishedPort, published, user,
+    BindMount, ContainerError, ContainerSpec, NetworkMode, PublishedPort, container_user,
+    published_port,
 };
 pub use engine::{ContainerEngine, EngineError, EngineUnavailable};
 pub use exec::{ContainerExec, ExecProcesses};

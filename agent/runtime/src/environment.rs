@@ -28,7 +28,7 @@ mod variables;
 pub use activation::Activation;
 pub use cache::{BuiltEnvironment, EnvironmentCache, EnvironmentPin};
 pub use credentials::{BuildSecrets, is_installer_variable};
-pub(crate) use credentials::{git_login_variables, logins};
+pub(crate) use credentials::{git_login_variables, login_ranges};
 pub use cuda::{CudaRequirement, required_cuda};
 pub use evict::{CachedEnvironment, EvictionSummary, bytes_on_disk};
 pub use scope::{CacheScope, private_cache_variables};
@@ -92,14 +92,14 @@ pub enum EnvironmentError {
     #[error("`uv export` cannot read uv.lock: {0}")]
     Lock(String),
     /// A build step failed.
-    #[error("cannot build the Python environment {key}: `{step}` failed ({how}):\n{tail}")]
+    #[error("cannot build the Python environment {key}: `{step}` failed ({status}):\n{tail}")]
     Step {
         /// The content key.
         key: String,
         /// The command, shortened.
         step: String,
         /// The command's exit status.
-        how: String,
+        status: String,
         /// The tail of the command's output.
         tail: String,
     },
@@ -110,10 +110,10 @@ pub enum EnvironmentError {
         key: String,
     },
     /// A file system operation failed.
-    #[error("cannot {what} {path}")]
+    #[error("cannot {operation} {path}")]
     Io {
         /// The operation that failed.
-        what: &'static str,
+        operation: &'static str,
         /// The path that it failed on.
         path: PathBuf,
         /// The underlying error.
@@ -134,7 +134,7 @@ impl EnvironmentError {
 }
 
 impl From<StepError> for EnvironmentError {
-    fn from(StepError { what, program, source }: StepError) -> Self {
-        Self::Io { what, path: program, source }
+    fn from(StepError { operation: what, program, source }: StepError) -> Self {
+        Self::Io { operation: what, path: program, source }
     }
 }

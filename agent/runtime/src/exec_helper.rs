@@ -26,7 +26,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Pid, Uid, fchown, getppid, setsid};
 
 use crate::cgroup::WorkerCgroups;
-use crate::processes::{self, MARK, ProcessHandle};
+use crate::processes::{self, ProcessHandle, WORKER_MARKER};
 use crate::shim::{StageCommand, stage_variables};
 use crate::spec::WorkerSpec;
 use crate::sys::{self, SingleThreaded, exit_now};
@@ -61,7 +61,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STACK_BYTES: usize = 256 << 10;
 
 /// Sets the arguments and environment that make the helper run `argv` inside a worker.
-pub(crate) fn ask(
+pub(crate) fn configure_command(
     command: &mut Command,
     worker: &WorkerDir,
     argv: &[String],
@@ -146,7 +146,8 @@ impl ExecTarget {
     fn inspect(dir: &Path, argv: Vec<OsString>) -> Result<(Self, ProcessHandle), String> {
         let worker = WorkerDir::adopt(dir).map_err(|error| error.to_string())?;
         let ended_error = || format!("{} has ended", worker.uid());
-        let main_pid = worker.main().map_err(|error| error.to_string())?.ok_or_else(ended_error)?;
+        let main_pid =
+            worker.main_pid().map_err(|error| error.to_string())?.ok_or_else(ended_error)?;
         let stage = ProcessHandle::open(Pid::from_raw(main_pid)).map_err(|_| ended_error())?;
 
         let spec = worker.spec().map_err(|error| error.to_string())?;
@@ -154,11 +155,11 @@ impl ExecTarget {
             env: merged_variables(&spec, main_pid),
             namespaces: namespaces(main_pid)
                 .map_err(|error| format!("cannot open the worker's namespaces: {error}"))?,
-            spec: WorkerSpec { argv, direct: Vec::new(), ..spec },
+            spec: WorkerSpec { argv, direct_argv: Vec::new(), ..spec },
         };
 
         // If the PID still belongs to the stage, then everything read through it did too.
-        match worker.main() {
+        match worker.main_pid() {
             Ok(Some(current_pid)) if current_pid == main_pid => Ok((target, stage)),
             _ => Err(ended_error()),
         }
@@ -174,7 +175,7 @@ impl ExecTarget {
         let output_error = |error| format!("cannot set up the command's output: {error}");
         let stdout = io::stdout().as_fd().try_clone_to_owned().map_err(output_error)?;
         let stderr = io::stderr().as_fd().try_clone_to_owned().map_err(output_error)?;
-        let procs_files = WorkerCgroups::planned(&spec.cgroups).entrances();
+        let procs_files = WorkerCgroups::planned(&spec.cgroups).open_procs_files();
 
         // Only the command enters the mount namespace, because the helper must still see the host's
         // processes.
@@ -241,7 +242,7 @@ fn merged_variables(spec: &WorkerSpec, main_pid: i32) -> Vec<CString> {
             variables.insert(name.to_vec(), value.into_vec());
         }
     }
-    variables.insert(MARK.into(), spec.uid.clone().into());
+    variables.insert(WORKER_MARKER.into(), spec.uid.clone().into());
 
     let to_entry =
         |(name, value): (Vec<u8>, Vec<u8>)| CString::new([&name[..], b"=", &value].concat());

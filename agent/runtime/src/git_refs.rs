@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::account::Account;
-use crate::environment::{git_login_variables, logins};
+use crate::environment::{git_login_variables, login_ranges};
 use crate::step::{self, StepOutcome};
 
 #[cfg(test)]
@@ -147,7 +147,7 @@ impl GitRefQuery {
 
         let has_secrets = !self.secrets.is_empty();
         let mut url = url.to_owned();
-        let login = logins(&url).next();
+        let login = login_ranges(&url).next();
         if has_secrets
             && url.starts_with("http")
             && let Some(login) = login

@@ -59,7 +59,7 @@ pub enum ProbeError {
     Launch(#[from] LaunchError),
     /// The test worker timed out.
     #[error("cannot probe this host's isolation: the test process timed out after 10 s")]
-    Stuck,
+    TimedOut,
 }
 
 impl Isolation {
@@ -88,9 +88,9 @@ impl Isolation {
             tmp: Some(tmp.clone()),
             private_shm: true,
             // The directory may be under the host's `/tmp`, which is hidden from the worker.
-            keep: vec![read_only_dir.clone()],
+            preserved_paths: vec![read_only_dir.clone()],
             read_only: vec![(read_only_dir.clone(), read_only_dir.clone())],
-            closed: vec!["/dev/full".into()],
+            closed_devices: vec!["/dev/full".into()],
             limits: CgroupLimits { pids: Some(PIDS_BY_NAMESPACE_MIN), ..CgroupLimits::default() },
             ..WorkerSpec::default()
         };
@@ -155,7 +155,7 @@ impl Isolation {
         }
 
         for (controller, reason) in
-            cgroups.refused.iter().filter(|(name, _)| *name != "pids" || !has("pids"))
+            cgroups.unusable.iter().filter(|(name, _)| *name != "pids" || !has("pids"))
         {
             missing.push(format!("cgroup {controller}: {reason}"));
         }
@@ -164,7 +164,7 @@ impl Isolation {
             if is_enforced_by_namespace(controller) {
                 continue;
             }
-            if !cgroups.limits(controller) && !cgroups.refused.contains_key(controller) {
+            if !cgroups.can_limit(controller) && !cgroups.unusable.contains_key(controller) {
                 missing.push(format!("cgroup {controller}: controller not available"));
             }
         }
@@ -183,7 +183,7 @@ impl Isolation {
     }
 
     /// Returns a sentence that describes how reliably a stage's processes are killed when it ends.
-    pub fn promise(&self) -> &'static str {
+    pub fn cleanup_guarantee(&self) -> &'static str {
         match (self.pid_namespace, self.cgroups.can_kill()) {
             (true, _) => "the kernel kills a stage's leftover processes (PID namespace)",
             (false, true) => "a stage's leftover processes are killed through its cgroup",
@@ -208,7 +208,7 @@ fn run_probe(
     let worker = WorkerDir::create(scratch, spec)?;
     launcher.launch(worker.path(), &[])?;
     worker.wait(Duration::from_secs(10))?;
-    let status = worker.status()?.ok_or(ProbeError::Stuck)?;
+    let status = worker.status()?.ok_or(ProbeError::TimedOut)?;
     worker.remove()?;
     Ok(status)
 }
@@ -225,7 +225,9 @@ mod tests {
         assert!(got.missing.contains(&"root namespaces: EPERM".to_string()), "{:?}", got.missing);
         assert!(got.missing.iter().any(|m| m.starts_with("cgroup memory")), "{:?}", got.missing);
         assert!(
-            Isolation::from_report("", CgroupLayout::default()).promise().starts_with("WEAKER")
+            Isolation::from_report("", CgroupLayout::default())
+                .cleanup_guarantee()
+                .starts_with("WEAKER")
         );
     }
 

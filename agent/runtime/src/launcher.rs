@@ -21,7 +21,7 @@ use nix::unistd::pipe2;
 
 use crate::exec_helper;
 use crate::secrets::{SECRETS_MAX, StageSecrets, create_secret_memfd};
-use crate::shim::{FREE, PATH_MAX};
+use crate::shim::{IDLE_MESSAGE, PATH_MAX};
 use crate::spec::IsolationMode;
 use crate::worker::WorkerDir;
 use crate::zygote::ZYGOTE;
@@ -45,19 +45,19 @@ pub enum LaunchError {
     /// No attempt got a response, because zygotes or shims keep dying or the request could not be
     /// sent.
     #[error("cannot start a shim for {dir}: the zygote is not responding")]
-    Silent {
+    Unresponsive {
         /// The worker's directory.
         dir: PathBuf,
         /// The error of the last attempt.
         source: io::Error,
     },
     /// The shim rejected the worker's directory. Nothing was started.
-    #[error("the shim refused {dir}: {why}")]
+    #[error("the shim refused {dir}: {reason}")]
     Refused {
         /// The worker's directory.
         dir: PathBuf,
         /// The shim's error message.
-        why: String,
+        reason: String,
     },
     /// The request is invalid, for example because the path is too long or the secrets are too
     /// large.
@@ -140,7 +140,8 @@ impl Launcher {
 
         // Read the isolation mode here, because namespaces are created when the shim is forked,
         // before it reads its spec.
-        let isolation = IsolationMode::of(&std::fs::read(dir.join("spec")).unwrap_or_default());
+        let isolation =
+            IsolationMode::from_encoded_spec(&std::fs::read(dir.join("spec")).unwrap_or_default());
         let mut tries = 0;
         loop {
             let secrets = secret_file(secrets).map_err(&invalid_request)?;
@@ -149,7 +150,7 @@ impl Launcher {
                 Ok(response) if response.is_empty() => io::ErrorKind::UnexpectedEof.into(),
                 Ok(response) => {
                     let reason = response.trim_start_matches("error ").trim_end().to_string();
-                    return Err(LaunchError::Refused { dir: dir.to_path_buf(), why: reason });
+                    return Err(LaunchError::Refused { dir: dir.to_path_buf(), reason });
                 }
                 Err(source) => source,
             };
@@ -159,7 +160,7 @@ impl Launcher {
             tries += 1;
             tracing::debug!(%source, tries, dir = %dir.display(), "no response to launch request");
             if tries == ATTEMPTS_MAX {
-                return Err(LaunchError::Silent { dir: dir.to_path_buf(), source });
+                return Err(LaunchError::Unresponsive { dir: dir.to_path_buf(), source });
             }
             self.replace_zygote()?;
         }
@@ -173,7 +174,7 @@ impl Launcher {
     /// disconnected. The exit code is the inner command's, 128 + n for signal n, 127 if the command
     /// cannot be started, or 125 if the worker cannot be entered. The reason for such a failure is
     /// written to stderr.
-    pub fn enter(
+    pub fn exec_command(
         &self,
         worker: &WorkerDir,
         argv: &[String],
@@ -181,7 +182,7 @@ impl Launcher {
         has_terminal: bool,
     ) -> Command {
         let mut command = self.program();
-        exec_helper::ask(&mut command, worker, argv, env, has_terminal);
+        exec_helper::configure_command(&mut command, worker, argv, env, has_terminal);
         command
     }
 
@@ -203,7 +204,7 @@ impl Launcher {
         let mut fds: Vec<RawFd> = vec![response_writer.as_raw_fd()];
         fds.extend(secrets.map(AsRawFd::as_raw_fd));
         let send = |socket: &OwnedFd, fds: &[RawFd]| {
-            let words = [isolation.word().as_bytes(), b" ", dir.as_os_str().as_bytes()];
+            let words = [isolation.as_str().as_bytes(), b" ", dir.as_os_str().as_bytes()];
             let slices = words.map(IoSlice::new);
             let rights = [ControlMessage::ScmRights(fds)];
             sendmsg::<()>(socket.as_raw_fd(), &slices, &rights, MsgFlags::MSG_NOSIGNAL, None)
@@ -250,7 +251,7 @@ impl Launcher {
         for index in (0..keepers.len()).rev() {
             match recv(keepers[index].as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT) {
                 Err(Errno::EAGAIN) => {}
-                Ok(len) if len == FREE.len() => return Some(keepers.swap_remove(index)),
+                Ok(len) if len == IDLE_MESSAGE.len() => return Some(keepers.swap_remove(index)),
                 _ => drop(keepers.swap_remove(index)),
             }
         }

@@ -48,7 +48,7 @@ impl WorkerDirWatcher {
     }
 
     /// Watches a worker until its directory is removed.
-    pub fn worker(&mut self, worker: &WorkerDir) -> io::Result<()> {
+    pub fn watch(&mut self, worker: &WorkerDir) -> io::Result<()> {
         let state_flags = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_CLOSE_WRITE;
         let output_flags = AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE;
         let mut add = |path: &std::path::Path, flags, is_spool| -> io::Result<()> {

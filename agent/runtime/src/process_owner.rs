@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use crate::processes::{self, MARK};
+use crate::processes::{self, WORKER_MARKER};
 use crate::worker::WorkerDir;
 
 /// Maximum number of ancestors to follow. It guards against a cycle from PID reuse.
@@ -44,7 +44,7 @@ pub fn process_owner(pid: u32, workers: &[WorkerDir]) -> ProcessOwner {
 
     let environment = |pid: i32| std::fs::read(format!("/proc/{pid}/environ"));
     let markers: Vec<String> =
-        workers.iter().map(|worker| format!("{MARK}={}", worker.uid())).collect();
+        workers.iter().map(|worker| format!("{WORKER_MARKER}={}", worker.uid())).collect();
     let marked_worker = lineage.iter().rev().find_map(|pid| {
         let variables = environment(*pid).ok()?;
         markers.iter().position(|marker| {
@@ -78,9 +78,9 @@ mod tests {
             WorkerDir::adopt(&root.path().join(uid)).expect("it has a spec")
         });
         // The inner shell names the other worker, and runs until its input is closed.
-        let script = format!("{MARK}=first sh -c 'echo $$; read line'; true");
+        let script = format!("{WORKER_MARKER}=first sh -c 'echo $$; read line'; true");
         let mut command = Command::new("sh");
-        command.args(["-c", &script]).env(MARK, "second");
+        command.args(["-c", &script]).env(WORKER_MARKER, "second");
         let mut outer =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
         let mut line = String::new();

@@ -46,15 +46,15 @@ fn oom_score_adj_path(process: impl Display) -> String {
 }
 
 /// The marker variable that identifies a worker's processes, regardless of their parent.
-pub const MARK: &str = "RUNYARD_WORKER";
+pub const WORKER_MARKER: &str = "RUNYARD_WORKER";
 
 /// The environment entry of a launcher's own processes, as opposed to its ranks. They get no
 /// checkpoint signal, because they would end the ranks or forward it to shells that die of it.
 pub const LAUNCHER_MARK: &str = "RUNYARD_LAUNCHER=1";
 
 /// The marker variable of processes that users start in a worker's container, set instead of
-/// [`MARK`]. Its value names the exec session.
-pub(crate) const VISIT: &str = "RUNYARD_VISIT";
+/// [`WORKER_MARKER`]. Its value names the exec session.
+pub(crate) const EXEC_MARKER: &str = "RUNYARD_VISIT";
 
 /// A process left behind by a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl ProcessHandle {
                     .iter()
                     .any(|errno| error.raw_os_error() == Some(*errno as i32)) =>
             {
-                Ok(Self::PidAndStart(pid, began(pid.as_raw()).ok_or(Errno::ESRCH)?))
+                Ok(Self::PidAndStart(pid, start_ticks(pid.as_raw()).ok_or(Errno::ESRCH)?))
             }
             opened => opened.map(Self::Pidfd),
         }
@@ -132,7 +132,7 @@ impl ProcessHandle {
             // PIDs are allocated sequentially, so this one cannot be reused between the check and
             // the signal.
             Self::PidAndStart(pid, started_ticks)
-                if began(pid.as_raw()) == Some(*started_ticks) =>
+                if start_ticks(pid.as_raw()) == Some(*started_ticks) =>
             {
                 kill(*pid, signal).map_err(io::Error::from)
             }
@@ -143,7 +143,7 @@ impl ProcessHandle {
 
 /// Returns a process's start time in clock ticks since boot, which distinguishes processes that
 /// reuse a PID. Returns `None` if there is no such process.
-pub(crate) fn began(pid: i32) -> Option<u64> {
+pub(crate) fn start_ticks(pid: i32) -> Option<u64> {
     stat(pid).map(|stat| stat.started_ticks)
 }
 
@@ -196,13 +196,13 @@ pub(crate) fn notify_descendants(ancestor: Pid, signal: Signal) -> usize {
 /// Sends a signal to a worker's containerized processes that handle or block it. Returns how many
 /// were signalled.
 pub(crate) fn notify_container_processes(uid: &str, signal: Signal) -> usize {
-    notify(contained(uid, 0), signal)
+    notify(container_processes(uid, 0), signal)
 }
 
 /// Returns a worker's containerized processes that started at or after `since`, oldest first. The
 /// other marked processes, the engine's client and init, are excluded because they would forward
 /// signals to processes that might die of them.
-pub(crate) fn contained(uid: &str, since: u64) -> Vec<Pid> {
+pub(crate) fn container_processes(uid: &str, since: u64) -> Vec<Pid> {
     const INITS: [&str; 5] = ["catatonit", "podman-init", "docker-init", "tini", "dumb-init"];
     let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/pid")).ok();
     let our_namespace = namespace("self");
@@ -229,17 +229,18 @@ pub(crate) fn contained(uid: &str, since: u64) -> Vec<Pid> {
 /// example, the shell that waits for a training script does not handle that script's signals.
 fn notify(processes: Vec<Pid>, signal: Signal) -> usize {
     let notified = processes.into_iter().filter(|pid| {
-        let started_ticks = began(pid.as_raw());
+        let started_ticks = start_ticks(pid.as_raw());
         let Ok(handle) = ProcessHandle::open(*pid) else { return false };
-        let should_signal = handles(*pid, signal) && !has_variable(pid.as_raw(), LAUNCHER_MARK);
+        let should_signal =
+            handles_signal(*pid, signal) && !has_variable(pid.as_raw(), LAUNCHER_MARK);
         // Check the start time again, because the PID may have been reused (F30).
-        should_signal && began(pid.as_raw()) == started_ticks && handle.signal(signal).is_ok()
+        should_signal && start_ticks(pid.as_raw()) == started_ticks && handle.signal(signal).is_ok()
     });
     notified.count()
 }
 
 /// Returns whether a process has a handler for `signal`, or blocks it in order to wait for it.
-pub(crate) fn handles(pid: Pid, signal: Signal) -> bool {
+pub(crate) fn handles_signal(pid: Pid, signal: Signal) -> bool {
     let status = status(pid.as_raw());
     (has_signal(&status, "SigCgt:", signal) || has_signal(&status, "SigBlk:", signal))
         && !exit_trap::dies_of(pid.as_raw(), &status, signal)
@@ -357,7 +358,7 @@ pub(crate) fn open_marked_process(pid: i32, uid: &str) -> Option<ProcessHandle> 
 }
 
 fn is_marked(pid: i32, uid: &str) -> bool {
-    has_variable(pid, &format!("{MARK}={uid}"))
+    has_variable(pid, &format!("{WORKER_MARKER}={uid}"))
 }
 
 /// Returns whether a process started with `entry`, a `NAME=value`, in its environment.
@@ -369,7 +370,7 @@ fn has_variable(pid: i32, entry: &str) -> bool {
 /// Sends a signal, once each, to the processes of all exec sessions whose names start with
 /// `session_prefix`, and to their descendants.
 pub(crate) fn signal_exec_processes(session_prefix: &str, signal: Signal) {
-    let mark = format!("{VISIT}={session_prefix}");
+    let mark = format!("{EXEC_MARKER}={session_prefix}");
     let is_in_session = |pid: i32| {
         let env = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         env.split(|byte| *byte == 0).any(|pair| pair.starts_with(mark.as_bytes()))

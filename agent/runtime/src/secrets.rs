@@ -71,7 +71,7 @@ impl StageSecrets {
 
     /// Returns a masker for one output stream, or `None` if there is nothing to mask. It masks the
     /// texts in `extra_texts` too.
-    pub(crate) fn mask(&self, extra_texts: &[String]) -> Option<SecretMasker> {
+    pub(crate) fn masker(&self, extra_texts: &[String]) -> Option<SecretMasker> {
         let mut patterns: Vec<Vec<u8>> =
             extra_texts.iter().map(|text| text.clone().into()).collect();
         for pair in self.pairs() {
@@ -212,7 +212,7 @@ mod tests {
     fn mask(pairs: &[(&str, &str)]) -> SecretMasker {
         let pairs: Vec<_> = pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
         let bytes = StageSecrets::encode(&pairs);
-        StageSecrets::read(&bytes[..]).expect("from memory").mask(&[]).expect("patterns")
+        StageSecrets::read(&bytes[..]).expect("from memory").masker(&[]).expect("patterns")
     }
 
     #[test]
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn texts_of_the_spec_are_masked_without_any_secret() {
         let more = ["http://host/~key".to_owned(), "~key".to_owned()];
-        let mut mask = StageSecrets::default().mask(&more).expect("patterns");
+        let mut mask = StageSecrets::default().masker(&more).expect("patterns");
         assert_eq!(mask.push(b"at http://host/~key/x, ~key\n"), b"at ***/x, ***\n");
     }
 

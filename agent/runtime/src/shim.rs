@@ -37,8 +37,8 @@ mod stage;
 mod start;
 
 pub(crate) use closed_devices::stage_variables;
-pub(crate) use container_env::export;
-pub(crate) use keeper::{FREE, LaunchRequest, PACKET_MAX, PATH_MAX, keep};
+pub(crate) use container_env::push_export_line;
+pub(crate) use keeper::{IDLE_MESSAGE, LaunchRequest, PACKET_MAX, PATH_MAX, run_keeper};
 pub use read_only::with_read_only_paths;
 pub(crate) use stage::StageCommand;
 pub(crate) use start::STATUS_RESERVE;

@@ -25,7 +25,7 @@ pub struct WorkerSpec {
     pub argv: Vec<OsString>,
     /// The command without the shell that `argv` starts with, if it does not need one. Tried before
     /// `argv`. Empty if there is no such form.
-    pub direct: Vec<OsString>,
+    pub direct_argv: Vec<OsString>,
     /// The stage's complete environment. The shim adds only the secrets and `RUNYARD_WORKER`.
     pub env: Vec<(OsString, OsString)>,
     /// The environment of the container, if the command is a client that starts one. Empty if the
@@ -34,7 +34,7 @@ pub struct WorkerSpec {
     /// The client receives these variables and the secrets on stdin as shell lines, and its own
     /// environment is only `env`. On a stop, the shim signals the client, which forwards the
     /// signal, unless the container's processes have to be signalled directly.
-    pub inner: Vec<(OsString, OsString)>,
+    pub container_env: Vec<(OsString, OsString)>,
     /// Working directory of the stage.
     pub cwd: PathBuf,
     /// The level of isolation to attempt.
@@ -44,7 +44,7 @@ pub struct WorkerSpec {
     /// Whether to give the stage a private `/dev/shm`, if a mount namespace is available.
     pub private_shm: bool,
     /// Paths under `/tmp` that must stay visible. `cwd` always does.
-    pub keep: Vec<PathBuf>,
+    pub preserved_paths: Vec<PathBuf>,
     /// Pairs of host path and mount point to mount read-only, if a mount namespace is available.
     ///
     /// A mount point may be the host path itself, and is otherwise created. A symlink at the mount
@@ -53,14 +53,14 @@ pub struct WorkerSpec {
     pub read_only: Vec<(PathBuf, PathBuf)>,
     /// Device files that the stage must not open, enforced if a mount namespace is available.
     /// Missing files are ignored.
-    pub closed: Vec<PathBuf>,
+    pub closed_devices: Vec<PathBuf>,
     /// Variables that replace those in `env` if every device in `closed` really is closed. `env`
     /// must be safe without them, because an older shim ignores this field.
     pub env_if_closed: Vec<(OsString, OsString)>,
     /// Lines that the shim writes to the log before the stage starts.
     pub notices: Vec<String>,
     /// Texts that are masked in the log, like the secrets.
-    pub masked: Vec<String>,
+    pub masked_texts: Vec<String>,
     /// The stage's user and groups. Requires root. `None` uses those of the agent.
     pub user: Option<UnixUser>,
     /// Resource limits as (kernel resource number, soft limit, hard limit).

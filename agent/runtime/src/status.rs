@@ -67,7 +67,7 @@ impl ExitReason {
     ];
 
     /// Returns the value used in the status file.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         Self::ALL.iter().find(|(reason, _)| *reason == self).map_or("exit", |(_, word)| word)
     }
 }
@@ -104,7 +104,7 @@ impl ExitStatus {
         if let Some(signal) = self.signal {
             put("signal", &signal);
         }
-        put("reason", &self.reason.word());
+        put("reason", &self.reason.as_str());
         if let Some(error) = &self.error {
             put("error", error);
         }

@@ -24,10 +24,10 @@ const LINE_MAX: usize = 8 << 10;
 
 /// A command could not be run.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {what} {program}")]
+#[error("cannot {operation} {program}")]
 pub struct StepError {
     /// The operation that failed.
-    pub what: &'static str,
+    pub operation: &'static str,
     /// The command's executable.
     pub program: PathBuf,
     /// The underlying error.
@@ -55,7 +55,7 @@ pub(crate) fn run(
     let program = PathBuf::from(command.get_program());
     let step_error = |operation| {
         let program = program.clone();
-        move |source| StepError { what: operation, program, source }
+        move |source| StepError { operation, program, source }
     };
 
     let (reader, writer) = io::pipe().map_err(step_error("create a pipe for"))?;

@@ -52,7 +52,7 @@ pub enum WorkerError {
     },
     /// The shim did not respond, and the cause is not on the caller's side.
     #[error("the shim of worker {uid} did not respond to `{command}`")]
-    Silent {
+    Unresponsive {
         /// The worker's UID.
         uid: String,
         /// The command.
@@ -61,14 +61,14 @@ pub enum WorkerError {
         source: io::Error,
     },
     /// The shim rejected a command.
-    #[error("the shim of worker {uid} rejected `{command}`: {why}")]
+    #[error("the shim of worker {uid} rejected `{command}`: {reason}")]
     Refused {
         /// The worker's UID.
         uid: String,
         /// The command.
         command: String,
         /// The shim's error message.
-        why: String,
+        reason: String,
     },
     /// The worker still has processes.
     #[error("worker {uid} is {state:?}: stop it first")]
@@ -269,7 +269,7 @@ impl WorkerDir {
     }
 
     /// Returns the worker's live processes, found by their marker variable and cgroup.
-    pub fn remains(&self) -> Result<Vec<LeftoverProcess>, WorkerError> {
+    pub fn live_processes(&self) -> Result<Vec<LeftoverProcess>, WorkerError> {
         let cgroups = WorkerCgroups::planned(&self.spec()?.cgroups);
         Ok(processes::leftover_processes(&self.uid, &cgroups.members()))
     }
@@ -280,10 +280,10 @@ impl WorkerDir {
         &self,
         variables: &[&'static str],
     ) -> Result<Vec<StageProcess>, WorkerError> {
-        let pids = match (self.spec()?.inner.is_empty(), self.verified_shim_pid()?) {
+        let pids = match (self.spec()?.container_env.is_empty(), self.verified_shim_pid()?) {
             (true, Some(shim)) => processes::descendants(Pid::from_raw(shim)),
             (true, None) => Vec::new(),
-            (false, _) => processes::contained(&self.uid, 0),
+            (false, _) => processes::container_processes(&self.uid, 0),
         };
 
         let mut snapshots: Vec<_> =

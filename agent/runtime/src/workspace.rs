@@ -118,7 +118,7 @@ impl Workspace {
 
     /// Returns the file that a container creates just before its command runs
     /// ([`crate::container`]).
-    pub fn begun(&self) -> PathBuf {
+    pub fn start_marker(&self) -> PathBuf {
         self.root.join("run/begun")
     }
 
@@ -130,10 +130,10 @@ impl Workspace {
 
     /// Recursively changes the workspace's owner to `user`, without following symlinks, and denies
     /// access to other users. Requires root.
-    pub fn give_to(&self, user: &UnixUser) -> Result<(), WorkspaceError> {
+    pub fn set_owner(&self, user: &UnixUser) -> Result<(), WorkspaceError> {
         let owner_only = std::fs::Permissions::from_mode(0o700);
         std::fs::set_permissions(&self.root, owner_only).map_err(io_error("close", &self.root))?;
-        give(&self.root, user)
+        chown_recursively(&self.root, user)
     }
 
     /// Removes the workspace and all its contents.
@@ -142,7 +142,7 @@ impl Workspace {
     }
 }
 
-pub(crate) fn give(path: &Path, user: &UnixUser) -> Result<(), WorkspaceError> {
+pub(crate) fn chown_recursively(path: &Path, user: &UnixUser) -> Result<(), WorkspaceError> {
     let metadata = path.symlink_metadata().map_err(io_error("read the metadata of", path))?;
     if (metadata.uid(), metadata.gid()) != (user.uid, user.gid) {
         std::os::unix::fs::lchown(path, Some(user.uid), Some(user.gid))
@@ -157,7 +157,7 @@ pub(crate) fn give(path: &Path, user: &UnixUser) -> Result<(), WorkspaceError> {
         let directory = directory.map_err(io_error("open", path))?;
         let fd_path = format!("/proc/self/fd/{}", directory.as_raw_fd());
         for entry in std::fs::read_dir(fd_path).map_err(io_error("list", path))? {
-            give(&entry.map_err(io_error("list", path))?.path(), user)?;
+            chown_recursively(&entry.map_err(io_error("list", path))?.path(), user)?;
         }
     }
     Ok(())

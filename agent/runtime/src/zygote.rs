@@ -57,7 +57,7 @@ fn serve(single_threaded: SingleThreaded) -> io::Result<()> {
                 drop(socket);
                 // A keeper waits for its children; the zygote does not.
                 sys::restore_default_signal(Signal::SIGCHLD);
-                shim::keep(single_threaded, &keeper_socket, LaunchRequest::new(&packet, fds));
+                shim::run_keeper(single_threaded, &keeper_socket, LaunchRequest::new(&packet, fds));
                 exit_now(0);
             }
             Ok(false) => {}

@@ -28,7 +28,7 @@ pub struct CliConfig {
     /// a cloned repository can contain any config. The user's own token must not be sent to the
     /// cluster it names.
     #[serde(skip)]
-    pub credentials_of_folder: bool,
+    pub has_folder_credentials: bool,
 }
 
 impl CliConfig {
@@ -39,7 +39,8 @@ impl CliConfig {
             Some(local_dir) => {
                 let folder_config = Self::read(&local_dir.join("config.toml"))?;
                 let credentials_of_folder = folder_config.credentials.is_some();
-                Ok(Self { credentials_of_folder, ..folder_config }.overlay_on(user_config))
+                Ok(Self { has_folder_credentials: credentials_of_folder, ..folder_config }
+                    .overlay_on(user_config))
             }
             None => Ok(user_config),
         }
@@ -73,15 +74,15 @@ impl CliConfig {
     fn overlay_on(self, base: Self) -> Self {
         let selects_cluster = self.context.is_some() || self.credentials.is_some();
         let (context, credentials, credentials_of_folder) = if selects_cluster {
-            (self.context, self.credentials, self.credentials_of_folder)
+            (self.context, self.credentials, self.has_folder_credentials)
         } else {
-            (base.context, base.credentials, base.credentials_of_folder)
+            (base.context, base.credentials, base.has_folder_credentials)
         };
 
         Self {
             context,
             credentials,
-            credentials_of_folder,
+            has_folder_credentials: credentials_of_folder,
             project: self.project.or(base.project),
             color: self.color.or(base.color),
             progress: self.progress.or(base.progress),
@@ -119,11 +120,11 @@ mod tests {
         assert_eq!(config.color.as_deref(), Some("never"));
         assert_eq!(config.credentials, Some(dir.path().join("local/dev.toml")));
         assert_eq!(config.context, None, "the folder's cluster hides the user's context");
-        assert!(config.credentials_of_folder);
+        assert!(config.has_folder_credentials);
         write(dir.path().join("local/config.toml"), "project = 'b'");
         write(dir.path().join("user/config.toml"), "credentials = 'mine.toml'");
         let config = CliConfig::load(&paths(dir.path())).expect("reads");
-        assert!(config.credentials.is_some() && !config.credentials_of_folder);
+        assert!(config.credentials.is_some() && !config.has_folder_credentials);
     }
 
     #[test]

@@ -205,8 +205,8 @@ fn load_stored_credentials(
                 credentials: CredentialsFile::load(file)?,
                 origin: format!("`{}`", file.display()),
                 context: None,
-                is_from_folder_config: config.credentials_of_folder,
-                is_stopped: config.credentials_of_folder && runyard_devcluster::is_stopped(file),
+                is_from_folder_config: config.has_folder_credentials,
+                is_stopped: config.has_folder_credentials && runyard_devcluster::is_stopped(file),
             }));
         }
         (None, None) => match (&config.context, contexts.current()?) {

@@ -77,14 +77,14 @@ async fn refresh(
     context: Option<&(ContextStore, Name)>,
 ) -> bool {
     let Ok(status) = once(client.fleet().status(v1::StatusRequest {})).await else { return false };
-    let endpoints = coordinators(&client.addresses(), &status.peers);
-    *ca = authorities(ca, &status.authorities_der);
+    let endpoints = updated_addresses(&client.addresses(), &status.peers);
+    *ca = updated_authorities(ca, &status.authorities_der);
     client.update_endpoints(&endpoints, ca.clone());
 
     let Some((contexts, name)) = context else { return true };
     let save_result = contexts.change(name, |saved| {
-        let addresses = coordinators(&saved.addresses, &status.peers);
-        let ca = authorities(&saved.ca, &status.authorities_der);
+        let addresses = updated_addresses(&saved.addresses, &status.peers);
+        let ca = updated_authorities(&saved.ca, &status.authorities_der);
         let has_changed = (&addresses, &ca) != (&saved.addresses, &saved.ca);
         (saved.addresses, saved.ca) = (addresses, ca);
         has_changed
@@ -99,14 +99,18 @@ async fn refresh(
 ///
 /// If none of them is in `trusted`, the client trusts a higher CA in the chain, and `trusted` is
 /// returned unchanged.
-pub fn authorities(
+pub fn updated_authorities(
     trusted: &[CertificateDer<'static>],
     reported: &[Bytes],
 ) -> Vec<CertificateDer<'static>> {
     let reported: Vec<CertificateDer<'static>> =
         reported.iter().map(|der| der.to_vec().into()).collect();
     let pins = |certificates: &[CertificateDer<'_>]| {
-        certificates.iter().map(CaPin::of).collect::<Result<Vec<_>, _>>().unwrap_or_default()
+        certificates
+            .iter()
+            .map(CaPin::from_certificate)
+            .collect::<Result<Vec<_>, _>>()
+            .unwrap_or_default()
     };
 
     let trusted_pins = pins(trusted);
@@ -119,7 +123,7 @@ pub fn authorities(
 /// Addresses that the coordinators advertise come first, with those in `current` ahead of new
 /// ones. Known addresses that no coordinator advertises come last: each may be an alias for any
 /// coordinator, or belong to a removed one.
-pub fn coordinators(current: &[String], peers: &[v1::PeerView]) -> Vec<String> {
+pub fn updated_addresses(current: &[String], peers: &[v1::PeerView]) -> Vec<String> {
     // A cluster that only ever had one coordinator has nothing to add. The client's address already
     // works, possibly through a tunnel.
     if peers.len() < 2 {
@@ -168,12 +172,12 @@ mod tests {
         let reported = |all: &[&CertificateDer<'static>]| -> Vec<Bytes> {
             all.iter().map(|one| one.to_vec().into()).collect()
         };
-        let both = authorities(from_ref(&old), &reported(&[&old, &new]));
+        let both = updated_authorities(from_ref(&old), &reported(&[&old, &new]));
         assert_eq!(both, [old, new.clone()]);
-        assert_eq!(authorities(&both, &reported(&[&new])), from_ref(&new));
-        assert_eq!(authorities(from_ref(&above), &reported(&[&new])), [above]);
-        assert_eq!(authorities(&both, &[]), both, "an older coordinator tells none");
-        assert_eq!(authorities(&both, &[b"junk".as_slice().into()]), both);
+        assert_eq!(updated_authorities(&both, &reported(&[&new])), from_ref(&new));
+        assert_eq!(updated_authorities(from_ref(&above), &reported(&[&new])), [above]);
+        assert_eq!(updated_authorities(&both, &[]), both, "an older coordinator tells none");
+        assert_eq!(updated_authorities(&both, &[b"junk".as_slice().into()]), both);
     }
 
     #[test]
@@ -191,17 +195,17 @@ mod tests {
         ];
         let from = |known: &[&str]| {
             let known: Vec<String> = known.iter().map(ToString::to_string).collect();
-            coordinators(&known, &peers)
+            updated_addresses(&known, &peers)
         };
         assert_eq!(from(&["b:7443"]), ["b:7443", "a:7443"]);
         let here = from(&["127.0.0.1:7443"]);
         assert_eq!(here, ["127.0.0.1:7443", "a:7443", "b:7443"]);
-        assert_eq!(coordinators(&here, &peers), here, "nor does the next call change it");
+        assert_eq!(updated_addresses(&here, &peers), here, "nor does the next call change it");
         assert_eq!(from(&["gone:7443", "b:7443"]), ["b:7443", "a:7443", "gone:7443"]);
         let settled = from(&["any.lab:7443"]);
         assert_eq!(settled, ["a:7443", "b:7443", "any.lab:7443"]);
-        assert_eq!(coordinators(&settled, &peers), settled, "nothing is written again");
+        assert_eq!(updated_addresses(&settled, &peers), settled, "nothing is written again");
         let alone = [peer("leader", &["0.0.0.0:7443"])];
-        assert_eq!(coordinators(&["a:1".into()], &alone), ["a:1"], "it has no others");
+        assert_eq!(updated_addresses(&["a:1".into()], &alone), ["a:1"], "it has no others");
     }
 }

@@ -140,7 +140,7 @@ impl CommandContext {
             return Ok(client);
         }
 
-        let client = client.stale();
+        let client = client.accepting_stale();
         let status = once(client.fleet().status(v1::StatusRequest {})).await?;
         if status.age_ms > 0 {
             self.printer.set_staleness("", status.age_ms);
@@ -149,13 +149,13 @@ impl CommandContext {
     }
 
     /// Called after a successful command. Waits briefly for discovered endpoints to be saved.
-    pub async fn end(&self) {
+    pub async fn finish(&self) {
         self.discovery.finish().await;
     }
 
     /// Connects for a read-only command. Unless `--stale=never` is given, the client falls back to
     /// stale reads when the cluster has no leader.
-    pub async fn reader(&self) -> Result<Client> {
+    pub async fn read_only_client(&self) -> Result<Client> {
         let client = self.client().await?;
         Ok(match self.stale {
             StaleChoice::Auto => client.with_stale_fallback(&self.printer),

@@ -16,12 +16,13 @@ mod rpc;
 
 pub use config::CliConfig;
 pub use connection::{ConnectionConfig, read_ca, read_token, split_addresses};
-pub use discovery::{authorities, coordinators};
+pub use discovery::{updated_addresses, updated_authorities};
 pub use env::CommandContext;
 pub use options::{GlobalArgs, StaleChoice};
 pub use paths::CliPaths;
 pub use rpc::{
     AuthChannel, Client, ExecControlSender, ExecStream, LogStream, RunTarget, RunUpdate,
     RunUpdateStream, UploadedTree, data_transfer_error, gate_exit, is_finished, is_retryable,
-    is_run_name, new_key, once, retry, retry_for, retry_if_not_executed, source_size, waits,
+    is_run_name, is_run_waiting, new_idempotency_key, once, retry, retry_for,
+    retry_if_not_executed, source_size,
 };

@@ -24,7 +24,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 pub use exec_stream::{ExecControlSender, ExecStream};
-pub use follow::{RunUpdate, RunUpdateStream, waits};
+pub use follow::{RunUpdate, RunUpdateStream, is_run_waiting};
 pub use logs::LogStream;
 pub use names::{RunTarget, is_run_name};
 pub use retry::{is_retryable, once, retry, retry_for, retry_if_not_executed};
@@ -74,19 +74,19 @@ impl Client {
         connection: &ConnectionConfig,
         project: &str,
     ) -> Self {
-        let client = Self::over(channel, connection.token.as_ref(), project);
+        let client = Self::from_channel(channel, connection.token.as_ref(), project);
         Self { target: Some(target), ..client }
     }
 
     /// Creates a client over an existing channel.
-    pub fn over(channel: Channel, token: Option<&UserToken>, project: &str) -> Self {
+    pub fn from_channel(channel: Channel, token: Option<&UserToken>, project: &str) -> Self {
         let auth = token.map_or_else(AuthInterceptor::none, AuthInterceptor::new);
         Self { channel, target: None, auth, stale_reads: None, project: project.to_owned() }
     }
 
     /// Returns a client whose requests accept stale responses.
-    pub fn stale(self) -> Self {
-        Self { auth: self.auth.stale(), ..self }
+    pub fn accepting_stale(self) -> Self {
+        Self { auth: self.auth.with_stale_reads(), ..self }
     }
 
     /// Returns the coordinator addresses that the client dials.
@@ -101,8 +101,8 @@ impl Client {
         authorities: Vec<CertificateDer<'static>>,
     ) {
         if let Some(target) = &self.target {
-            target.learn(addresses);
-            target.trust(authorities);
+            target.add_addresses(addresses);
+            target.replace_trusted_cas(authorities);
         }
     }
 
@@ -175,7 +175,7 @@ impl Client {
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Generates an idempotency key.
-pub fn new_key() -> String {
+pub fn new_idempotency_key() -> String {
     ulid::Ulid::generate().to_string()
 }
 

@@ -19,16 +19,16 @@ pub enum ClusterError {
     },
     /// A `runyard` command run by the supervisor failed.
     #[error("`runyard {verb}` failed: {message}")]
-    Verb { verb: String, message: String },
+    CommandFailed { verb: String, message: String },
     /// A process exited before it became ready.
     #[error("the {name} exited before it was ready ({exit_status}); last lines of `{}`:\n{tail}", log.display())]
-    Ended { name: String, exit_status: String, log: PathBuf, tail: String },
+    ExitedEarly { name: String, exit_status: String, log: PathBuf, tail: String },
     /// A process did not become ready within the timeout.
     #[error("timed out after {seconds} s waiting for the {name} to become ready; last lines of `{}`:\n{tail}", log.display())]
     ReadyTimeout { name: String, seconds: u64, log: PathBuf, tail: String },
     /// A file in the cluster's directory is corrupt.
     #[error("`{}` is corrupt: {reason}; remove the directory to start over", path.display())]
-    Damaged { path: PathBuf, reason: String },
+    Corrupt { path: PathBuf, reason: String },
     /// A process is still alive after SIGKILL.
     #[error("process {pid} ({name}) is still running after SIGKILL")]
     SurvivedSigkill { name: String, pid: i32 },

@@ -126,7 +126,7 @@ impl Cluster {
         let adopted: Vec<String> = self.processes.keys().cloned().collect();
         for name in self.names() {
             if !self.processes.contains_key(&name) {
-                self.start_one(&name)?;
+                self.start_process(&name)?;
             }
         }
 
@@ -162,7 +162,7 @@ impl Cluster {
     /// Returns a process's PID if it is running.
     pub fn pid(&mut self, name: &str) -> Option<i32> {
         let supervised = self.processes.get_mut(name)?;
-        supervised.process.ended().is_none().then(|| supervised.process.pid())
+        supervised.process.exit_status().is_none().then(|| supervised.process.pid())
     }
 
     /// Kills a process with SIGKILL, so it cannot clean up, as in a power failure. It stays down
@@ -227,7 +227,7 @@ pub fn is_stopped(credentials: &Path) -> bool {
     let coordinator = fs_err::read(pid_file).ok();
     let coordinator =
         coordinator.and_then(|text| serde_json::from_slice::<ProcessIdentity>(&text).ok());
-    let this_process = ProcessIdentity::of(std::process::id().cast_signed());
+    let this_process = ProcessIdentity::from_pid(std::process::id().cast_signed());
 
     // A crashed coordinator keeps its PID file while `dev` restarts it. After a reboot, no `dev` is
     // running.

@@ -18,7 +18,7 @@ pub(super) struct ClusterPorts {
 impl ClusterPorts {
     pub(super) fn load(path: &Path) -> Result<Self, ClusterError> {
         match std::fs::read(path) {
-            Ok(text) => serde_json::from_slice(&text).map_err(|error| ClusterError::Damaged {
+            Ok(text) => serde_json::from_slice(&text).map_err(|error| ClusterError::Corrupt {
                 path: path.to_owned(),
                 reason: error.to_string(),
             }),

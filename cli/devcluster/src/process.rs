@@ -33,7 +33,7 @@ pub struct ManagedProcess {
 
 impl ProcessIdentity {
     /// Returns the identity of the process `pid`, if it exists.
-    pub fn of(pid: i32) -> Option<Self> {
+    pub fn from_pid(pid: i32) -> Option<Self> {
         let (started, _) = read_start_time_and_state(pid)?;
         Some(Self { pid, started, boot: boot_id() })
     }
@@ -49,11 +49,11 @@ impl ProcessIdentity {
 
 impl ManagedProcess {
     /// Wraps a newly spawned child.
-    pub fn own(child: Child) -> Self {
+    pub fn from_child(child: Child) -> Self {
         let pid = child.id().cast_signed();
         // An unreaped child keeps its PID, so the identity is correct even if the child has already
         // exited.
-        let identity = ProcessIdentity::of(pid).unwrap_or_else(|| ProcessIdentity {
+        let identity = ProcessIdentity::from_pid(pid).unwrap_or_else(|| ProcessIdentity {
             pid,
             started: 0,
             boot: boot_id(),
@@ -72,7 +72,7 @@ impl ManagedProcess {
     }
 
     /// Returns how the process exited, or `None` while it runs.
-    pub fn ended(&mut self) -> Option<String> {
+    pub fn exit_status(&mut self) -> Option<String> {
         if self.exit_status.is_none() {
             self.exit_status = match &mut self.child {
                 Some(child) => match child.try_wait() {
@@ -88,7 +88,7 @@ impl ManagedProcess {
 
     /// Sends a signal if the process is still running.
     pub fn signal(&mut self, signal: Signal) {
-        if self.ended().is_none() {
+        if self.exit_status().is_none() {
             // The process may exit after the check. A child's PID cannot be reused until it is
             // reaped. For an adopted process, the race window is the time between two system calls.
             let _ = kill(Pid::from_raw(self.identity.pid), signal);
@@ -98,7 +98,7 @@ impl ManagedProcess {
     /// Waits for the process to exit. Returns false on timeout.
     pub fn wait(&mut self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
-        while self.ended().is_none() {
+        while self.exit_status().is_none() {
             if Instant::now() >= deadline {
                 return false;
             }
@@ -131,8 +131,8 @@ mod tests {
     #[test]
     fn process_identity_includes_start_time_and_exit_is_detected() {
         let child = std::process::Command::new("sleep").arg("100").spawn().expect("sleep");
-        let mut process = ManagedProcess::own(child);
-        assert!(process.identity.is_alive() && process.ended().is_none());
+        let mut process = ManagedProcess::from_child(child);
+        assert!(process.identity.is_alive() && process.exit_status().is_none());
         let other =
             ProcessIdentity { started: process.identity.started + 1, ..process.identity.clone() };
         assert!(!other.is_alive(), "the same number with another start is another process");
@@ -140,7 +140,7 @@ mod tests {
         assert!(!other.is_alive());
         process.signal(Signal::SIGKILL);
         assert!(process.wait(Duration::from_secs(10)));
-        assert!(process.ended().is_some_and(|how| how.contains("signal: 9")));
+        assert!(process.exit_status().is_some_and(|how| how.contains("signal: 9")));
         assert!(!process.identity.is_alive());
     }
 }

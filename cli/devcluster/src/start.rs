@@ -55,13 +55,13 @@ impl Cluster {
         }
 
         let dir_text = dir.display().to_string();
-        let stdout = self.verb(&["server", "init", "--dir", &dir_text, "-o", "json"])?;
+        let stdout = self.run_cli(&["server", "init", "--dir", &dir_text, "-o", "json"])?;
         let output: ServerInitOutput = parse_command_output("server init", &stdout)?;
         replace_file(&self.layout.ca(), &output.ca_pem)
     }
 
     /// Starts a stopped process and waits until it is ready.
-    pub fn start_one(&mut self, name: &str) -> Result<(), ClusterError> {
+    pub fn start_process(&mut self, name: &str) -> Result<(), ClusterError> {
         let agent = self.options.agents.iter().find(|agent| agent.name == name).cloned();
         match agent {
             Some(agent) => self.start_agent(&agent),
@@ -110,7 +110,7 @@ impl Cluster {
         let read =
             |path: &Path| std::fs::read_to_string(path).map_err(ClusterError::io("read", path));
         let damaged =
-            |path: &Path, reason: String| ClusterError::Damaged { path: path.into(), reason };
+            |path: &Path, reason: String| ClusterError::Corrupt { path: path.into(), reason };
 
         let (ca, token) = (self.layout.ca(), self.layout.token());
         let credentials = CredentialsFile {
@@ -161,7 +161,7 @@ impl Cluster {
         command.args(&agent.flags);
 
         if !dir.join("identity.pem").exists() {
-            let stdout = self.verb(&["token", "create", "agent", &agent.name, "-o", "json"])?;
+            let stdout = self.run_cli(&["token", "create", "agent", &agent.name, "-o", "json"])?;
             let created: TokenCreateOutput = parse_command_output("token create", &stdout)?;
             // Pass the token in the environment, because every user on the host can read a command
             // line.
@@ -231,7 +231,7 @@ impl Cluster {
 
     fn spawn(&self, name: &str, mut command: Command) -> Result<ManagedProcess, ClusterError> {
         let child = command.spawn().map_err(ClusterError::io("start", &self.options.binary))?;
-        let process = ManagedProcess::own(child);
+        let process = ManagedProcess::from_child(child);
         let text = serde_json::to_string(&process.identity)
             .expect("a process identity serializes to JSON");
         replace_file(&self.layout.pid(name), &text)?;
@@ -253,8 +253,8 @@ impl Cluster {
 
             let name = name.to_owned();
             let tail = || tail(&log, LOG_TAIL_LINES);
-            if let Some(exit_status) = process.ended() {
-                return Err(ClusterError::Ended { name, exit_status, tail: tail(), log });
+            if let Some(exit_status) = process.exit_status() {
+                return Err(ClusterError::ExitedEarly { name, exit_status, tail: tail(), log });
             }
             if Instant::now() >= deadline {
                 let seconds = READY_TIMEOUT.as_secs();
@@ -265,7 +265,7 @@ impl Cluster {
     }
 
     /// Runs a `runyard` command against the cluster and returns its stdout.
-    pub fn verb(&self, args: &[&str]) -> Result<String, ClusterError> {
+    pub fn run_cli(&self, args: &[&str]) -> Result<String, ClusterError> {
         let mut command = self.base_command();
         command.args(args).stdin(Stdio::null());
         for (name, value) in self.client_env() {
@@ -276,7 +276,7 @@ impl Cluster {
         if !output.status.success() {
             let verb = args.iter().take(2).copied().collect::<Vec<_>>().join(" ");
             let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            return Err(ClusterError::Verb { verb, message });
+            return Err(ClusterError::CommandFailed { verb, message });
         }
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
@@ -296,6 +296,8 @@ fn parse_command_output<'a, T: Deserialize<'a>>(
     verb: &str,
     text: &'a str,
 ) -> Result<T, ClusterError> {
-    serde_json::from_str(text)
-        .map_err(|error| ClusterError::Verb { verb: verb.into(), message: error.to_string() })
+    serde_json::from_str(text).map_err(|error| ClusterError::CommandFailed {
+        verb: verb.into(),
+        message: error.to_string(),
+    })
 }

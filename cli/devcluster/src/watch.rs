@@ -31,7 +31,7 @@ impl SupervisedProcess {
 #[derive(Debug)]
 pub enum SupervisorEvent {
     /// The process exited and will be restarted after `pause`.
-    Died { name: String, how: String, pause: Duration },
+    Died { name: String, exit_status: String, pause: Duration },
     /// The process was restarted.
     Restarted { name: String },
     /// The restart failed and will be retried.
@@ -44,7 +44,7 @@ impl Cluster {
         let mut events = Vec::new();
         for name in self.names() {
             let Some(supervised) = self.processes.get_mut(&name) else { continue };
-            let Some(exit_status) = supervised.process.ended() else { continue };
+            let Some(exit_status) = supervised.process.exit_status() else { continue };
 
             match supervised.restart_at {
                 None => {
@@ -53,7 +53,7 @@ impl Cluster {
                     }
                     let pause = RESTART_BACKOFF.ceiling(supervised.restarts);
                     supervised.restart_at = Some(Instant::now() + pause);
-                    events.push(SupervisorEvent::Died { name, how: exit_status, pause });
+                    events.push(SupervisorEvent::Died { name, exit_status, pause });
                 }
                 Some(restart_at) if Instant::now() < restart_at => {}
                 Some(_) => {
@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     fn restart(&mut self, name: &str, restarts: u32) -> SupervisorEvent {
-        let outcome = self.start_one(name);
+        let outcome = self.start_process(name);
         if let Some(supervised) = self.processes.get_mut(name) {
             supervised.restarts = restarts;
             // Clear the restart time even after a failed start: the next check sees whether the

@@ -29,7 +29,7 @@ fn kind_and_help(error: &DialError) -> (CliErrorKind, &'static str) {
         DialError::NoAddress | DialError::Address { .. } => {
             (CliErrorKind::Usage, "use HOST:PORT, e.g. trainer.example.org:7443")
         }
-        DialError::OtherGroup { .. } | DialError::Certificate { .. } => (
+        DialError::WrongCluster { .. } | DialError::Certificate { .. } => (
             CliErrorKind::Auth,
             "this is not the coordinator that you logged in to; if it was reinitialized or the cluster's CA \
              has changed, log in again with `runyard login`",
@@ -41,7 +41,7 @@ fn kind_and_help(error: &DialError) -> (CliErrorKind, &'static str) {
         ),
         // An error from a coordinator that responded is more informative than any number of
         // unreachable ones.
-        DialError::All { errors } => {
+        DialError::AllFailed { errors } => {
             let from_responder = errors
                 .iter()
                 .map(kind_and_help)

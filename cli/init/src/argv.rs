@@ -10,7 +10,7 @@ use crate::python::{PyValue, assigned_arguments};
 
 /// Returns the arguments in order, up to the first one without a name, because later ones could not
 /// be passed.
-pub(super) fn arguments(text: &str) -> Vec<ScriptOption> {
+pub(super) fn positional_options(text: &str) -> Vec<ScriptOption> {
     let mut by_index: BTreeMap<usize, ScriptOption> = BTreeMap::new();
     for argument in assigned_arguments(text) {
         let name = argument.name.to_ascii_lowercase();
@@ -19,7 +19,7 @@ pub(super) fn arguments(text: &str) -> Vec<ScriptOption> {
             continue;
         }
 
-        let kind = match (argument.converted.as_deref(), &argument.default) {
+        let kind = match (argument.conversion.as_deref(), &argument.default) {
             (Some("int"), _) => OptionType::Int,
             (Some("float"), _) => OptionType::Float,
             (None, Some(PyValue::Int(_))) => OptionType::Int,
@@ -34,8 +34,8 @@ pub(super) fn arguments(text: &str) -> Vec<ScriptOption> {
             default: argument.default,
             choices: Vec::new(),
             help: String::new(),
-            switch: false,
-            told: false,
+            is_switch: false,
+            has_documented_value: false,
         });
     }
 
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     fn names(text: &str) -> Vec<String> {
-        arguments(text).into_iter().map(|option| option.name).collect()
+        positional_options(text).into_iter().map(|option| option.name).collect()
     }
 
     #[test]
     fn sys_argv_arguments_are_named_after_their_variables() {
         let text = "import sys\nmodel_path = sys.argv[1]\nn = int(sys.argv[2])\n\
                     out = Path(sys.argv[3]) if len(sys.argv) > 3 else \"predictions.csv\"\n";
-        let found = arguments(text);
+        let found = positional_options(text);
         let names: Vec<&str> = found.iter().map(|option| option.name.as_str()).collect();
         assert_eq!(names, ["model_path", "n", "out"]);
         assert_eq!(

@@ -33,7 +33,7 @@ pub(crate) struct GeneratedPipeline {
 /// Generates the pipeline file. `root` is the repository's absolute path, used for mounts.
 pub(super) fn compose(repository: &Repository, name: &str, root: &Path) -> GeneratedPipeline {
     let mut composer = stages::PipelineComposer::new(repository, name, root);
-    composer.all();
+    composer.write_stages();
     assemble(composer, repository, name, false)
 }
 
@@ -45,7 +45,7 @@ pub(super) fn from_wandb(
     root: &Path,
 ) -> GeneratedPipeline {
     let mut composer = stages::PipelineComposer::new(repository, name, root);
-    composer.sweep(sweep);
+    composer.write_sweep(sweep);
     assemble(composer, repository, name, true)
 }
 
@@ -127,7 +127,7 @@ impl PipelineHeader<'_> {
 }
 
 /// A Python snippet, suggested to the user, that writes one result row per example.
-pub(super) const THREE_LINES: [&str; 3] = [
+pub(super) const RESULTS_SNIPPET: [&str; 3] = [
     "import csv, os",
     r#"rows = csv.writer(open(os.path.join(os.environ.get("RUNYARD_RESULTS", "/tmp"), "rows.csv"), "w", newline=""))"#,
     r#"rows.writerows([("example_id", "y_true", "y_pred"), *zip(ids, y_true, y_pred)])"#,

@@ -28,7 +28,7 @@ const FILES_MAX: usize = 2000;
 pub(crate) struct DvcProject {
     pub(crate) stages: Vec<DvcStage>,
     /// The data that `.dvc` files track.
-    pub(crate) tracked: Vec<String>,
+    pub(crate) tracked_data: Vec<String>,
     /// The paths and types of `artifacts:`.
     pub(crate) artifacts: Vec<(String, String)>,
     /// The outputs that `dvc.lock` records as files rather than directories.
@@ -55,7 +55,9 @@ pub(crate) fn read(root: &Path, files: &RepositoryFiles) -> Option<DvcProject> {
 
     for path in files.paths().filter(|path| path.ends_with(".dvc")).take(FILES_MAX) {
         match value::load(root, path) {
-            Ok(dvc_file) => project.tracked.extend(recorded_outputs(folder_of(path), &dvc_file)),
+            Ok(dvc_file) => {
+                project.tracked_data.extend(recorded_outputs(folder_of(path), &dvc_file))
+            }
             Err(reason) => project.problems.push(reason),
         }
     }
@@ -98,7 +100,7 @@ impl DvcProject {
 
         // Types and `dvc.lock` only refine the outputs, so errors in them lose no stage.
         for (_, artifact) in document.field("artifacts").as_map("").unwrap_or_default() {
-            let text = |key| scope.text(&artifact.field(key).scalar()?).ok();
+            let text = |key| scope.interpolate(&artifact.field(key).scalar()?).ok();
             let path = text("path").and_then(|path| resolve(folder, &path));
             self.artifacts.extend(path.zip(text("type")));
         }

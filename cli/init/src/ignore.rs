@@ -32,7 +32,7 @@ pub(super) fn text(root: &Path, repository: &Repository, pipeline: &str) -> Opti
     if !repository.in_git {
         text.push_str(".venv/\nvenv/\n");
         for data in &repository.data {
-            let slash = if data.folder { "/" } else { "" };
+            let slash = if data.is_folder { "/" } else { "" };
             text.push_str(&format!("/{}{slash}\n", data.path));
         }
     }

@@ -27,10 +27,10 @@ pub(super) struct ScriptOption {
     pub(super) choices: Vec<PyValue>,
     pub(super) help: String,
     /// Whether the option is a switch that takes no value.
-    pub(super) switch: bool,
+    pub(super) is_switch: bool,
     /// Whether `default` comes from an invocation found in the repository. The script's own default
     /// may differ.
-    pub(super) told: bool,
+    pub(super) has_documented_value: bool,
 }
 
 /// Returns the options that a script declares, in order and without duplicates.
@@ -164,8 +164,8 @@ fn build_option(
         required,
         choices,
         help,
-        switch: is_switch,
-        told: false,
+        is_switch,
+        has_documented_value: false,
     })
 }
 
@@ -225,7 +225,7 @@ parser.add_argument("--seed", default=SEED, type=int)
         assert_eq!((lr.flag.as_str(), lr.kind), ("--learning-rate", OptionType::Float));
         assert_eq!((&lr.default, lr.help.as_str()), (&Some(PyValue::Float(1e-3)), "step size"));
         assert_eq!(found[3].choices.len(), 2);
-        assert!(found[4].switch && found[5].required && found[6].default.is_none());
+        assert!(found[4].is_switch && found[5].required && found[6].default.is_none());
     }
 
     #[test]
@@ -244,7 +244,7 @@ def main(lr, mode, shout, count, path): ...
         assert_eq!(names, ["lr", "mode", "shout", "n", "path"]);
         assert_eq!(found[0].kind, OptionType::Float);
         assert_eq!(found[1].choices, [PyValue::Text("fast".into()), PyValue::Text("slow".into())]);
-        assert!(found[2].switch && found[3].required && found[4].flag.is_empty());
+        assert!(found[2].is_switch && found[3].required && found[4].flag.is_empty());
     }
 
     #[test]

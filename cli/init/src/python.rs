@@ -25,7 +25,7 @@ pub(super) enum PyValue {
 pub(super) struct PyCall {
     pub(super) name: String,
     /// The variable that the result is assigned to: `parser` in `parser = ArgumentParser()`.
-    pub(super) assigned: Option<String>,
+    pub(super) assigned_to: Option<String>,
     /// The parenthesized value before the dot: `"x"` in `Path("x").open()`.
     pub(super) receiver: Option<PyValue>,
     pub(super) positional: Vec<PyValue>,
@@ -48,13 +48,13 @@ pub(super) fn calls(text: &str) -> Vec<PyCall> {
     let tokens = tokens(text);
     let mut calls = Vec::new();
     for (index, pair) in tokens.windows(2).enumerate() {
-        let [PyToken::Name(name), PyToken::Mark('(')] = pair else { continue };
+        let [PyToken::Name(name), PyToken::Punct('(')] = pair else { continue };
         let is_definition = index > 0
             && matches!(&tokens[index - 1], PyToken::Name(word) if word == "def" || word == "class");
         if !is_definition {
-            let mut call = call(name, &tokens[index + 2..]);
-            if let [.., PyToken::Name(variable), PyToken::Mark('=')] = &tokens[..index] {
-                call.assigned = Some(variable.clone());
+            let mut call = parse_call(name, &tokens[index + 2..]);
+            if let [.., PyToken::Name(variable), PyToken::Punct('=')] = &tokens[..index] {
+                call.assigned_to = Some(variable.clone());
             }
             call.receiver = receiver(&tokens[..index]);
             calls.push(call);
@@ -65,11 +65,14 @@ pub(super) fn calls(text: &str) -> Vec<PyCall> {
 
 /// Returns the parenthesized value, if `before` ends with `).`.
 fn receiver(before: &[PyToken]) -> Option<PyValue> {
-    let [before @ .., PyToken::Mark(')'), PyToken::Mark('.')] = before else { return None };
-    let inner_len =
-        before.iter().rev().take(PATH_TOKENS_MAX).position(|token| *token == PyToken::Mark('('))?;
+    let [before @ .., PyToken::Punct(')'), PyToken::Punct('.')] = before else { return None };
+    let inner_len = before
+        .iter()
+        .rev()
+        .take(PATH_TOKENS_MAX)
+        .position(|token| *token == PyToken::Punct('('))?;
     let inner: Vec<&PyToken> = before[before.len() - inner_len..].iter().collect();
-    Some(value(&inner))
+    Some(parse_value(&inner))
 }
 
 /// Returns the variables that are assigned a path, as in `MODEL = Path("models") / "net.pt"`, each
@@ -85,16 +88,18 @@ pub(super) fn constants_with(
 ) -> BTreeMap<String, String> {
     let tokens = tokens(text);
     for (index, pair) in tokens.windows(2).enumerate() {
-        let [PyToken::Name(name), PyToken::Mark('=')] = pair else { continue };
+        let [PyToken::Name(name), PyToken::Punct('=')] = pair else { continue };
         let is_keyword_argument =
-            index > 0 && matches!(tokens[index - 1], PyToken::Mark('(' | ','));
+            index > 0 && matches!(tokens[index - 1], PyToken::Punct('(' | ','));
         if is_keyword_argument || constants.contains_key(name) {
             continue;
         }
 
         // The tokens do not mark statement boundaries, so take the longest prefix that is a path.
         let rest: Vec<&PyToken> = tokens[index + 2..].iter().take(PATH_TOKENS_MAX).collect();
-        let path = (1..=rest.len()).rev().find_map(|end| path(&value(&rest[..end]), &constants));
+        let path = (1..=rest.len())
+            .rev()
+            .find_map(|end| evaluate_path(&parse_value(&rest[..end]), &constants));
         if let Some(path) = path {
             constants.insert(name.clone(), path);
         }
@@ -103,7 +108,10 @@ pub(super) fn constants_with(
 }
 
 /// Evaluates a value as a path: a literal, a known constant, or several of them joined.
-pub(super) fn path(value: &PyValue, constants: &BTreeMap<String, String>) -> Option<String> {
+pub(super) fn evaluate_path(
+    value: &PyValue,
+    constants: &BTreeMap<String, String>,
+) -> Option<String> {
     let code = match value {
         PyValue::Text(text) => return Some(text.clone()),
         PyValue::Code(code) => code,
@@ -145,18 +153,18 @@ pub(super) struct PyParameter {
 /// Returns the parameters of `function`, or an empty list if it is not defined.
 pub(super) fn signature(text: &str, function: &str) -> Vec<PyParameter> {
     let tokens = tokens(text);
-    let is_definition = |window: &[PyToken]| matches!(window, [PyToken::Name(def), PyToken::Name(name), PyToken::Mark('(')] if def == "def" && name == function);
+    let is_definition = |window: &[PyToken]| matches!(window, [PyToken::Name(def), PyToken::Name(name), PyToken::Punct('(')] if def == "def" && name == function);
     let Some(index) = tokens.windows(3).position(is_definition) else { return Vec::new() };
 
     let mut parameters = Vec::new();
-    for argument in arguments(&tokens[index + 3..]) {
+    for argument in split_arguments(&tokens[index + 3..]) {
         let Some(PyToken::Name(name)) = argument.first() else { continue };
         let equals_index = find_outside_brackets(&argument, '=').unwrap_or(argument.len());
         let call = argument.windows(2).enumerate().find_map(|(index, pair)| match pair {
-            [PyToken::Name(name), PyToken::Mark('(')] => {
+            [PyToken::Name(name), PyToken::Punct('(')] => {
                 let rest: Vec<PyToken> =
                     argument[index + 2..].iter().map(|token| (*token).clone()).collect();
-                Some(call(name, &rest))
+                Some(parse_call(name, &rest))
             }
             _ => None,
         });
@@ -168,7 +176,10 @@ pub(super) fn signature(text: &str, function: &str) -> Vec<PyParameter> {
         parameters.push(PyParameter {
             name: name.clone(),
             annotation: words.collect(),
-            default: argument.get(equals_index + 1..).filter(|rest| !rest.is_empty()).map(value),
+            default: argument
+                .get(equals_index + 1..)
+                .filter(|rest| !rest.is_empty())
+                .map(parse_value),
             call,
         });
     }
@@ -180,11 +191,11 @@ fn find_outside_brackets(tokens: &[&PyToken], mark: char) -> Option<usize> {
     let mut depth = 0usize;
     tokens.iter().position(|token| {
         match token {
-            PyToken::Mark('(' | '[' | '{') => depth += 1,
-            PyToken::Mark(')' | ']' | '}') => depth = depth.saturating_sub(1),
+            PyToken::Punct('(' | '[' | '{') => depth += 1,
+            PyToken::Punct(')' | ']' | '}') => depth = depth.saturating_sub(1),
             _ => {}
         }
-        depth == 0 && **token == PyToken::Mark(mark)
+        depth == 0 && **token == PyToken::Punct(mark)
     })
 }
 
@@ -215,7 +226,7 @@ pub(super) struct ArgvBinding {
     pub(super) index: usize,
     pub(super) name: String,
     /// The conversion function, such as `int`.
-    pub(super) converted: Option<String>,
+    pub(super) conversion: Option<String>,
     /// The default in `… if len(sys.argv) > N else DEFAULT`.
     pub(super) default: Option<PyValue>,
 }
@@ -225,10 +236,10 @@ pub(super) fn assigned_arguments(text: &str) -> Vec<ArgvBinding> {
     let tokens = tokens(text);
     let mut bindings = Vec::new();
     for equals_index in 1..tokens.len() {
-        let PyToken::Mark('=') = &tokens[equals_index] else { continue };
+        let PyToken::Punct('=') = &tokens[equals_index] else { continue };
         // `==` is a comparison, not an assignment.
-        if tokens.get(equals_index + 1) == Some(&PyToken::Mark('='))
-            || tokens[equals_index - 1] == PyToken::Mark('=')
+        if tokens.get(equals_index + 1) == Some(&PyToken::Punct('='))
+            || tokens[equals_index - 1] == PyToken::Punct('=')
         {
             continue;
         }
@@ -238,16 +249,21 @@ pub(super) fn assigned_arguments(text: &str) -> Vec<ArgvBinding> {
         let first_index = match value {
             [
                 PyToken::Name(argv),
-                PyToken::Mark('['),
+                PyToken::Punct('['),
                 PyToken::Name(from),
-                PyToken::Mark(':'),
+                PyToken::Punct(':'),
                 ..,
             ] if is_argv(argv) && !names.is_empty() => from.parse::<usize>().unwrap_or(0),
             [PyToken::Name(argv), ..] if is_argv(argv) && names.len() > 1 => 0,
             _ => match (parse_argv_element(value), names.as_slice()) {
                 (Some((index, converted, rest)), [name]) => {
                     let default = parse_else_default(rest);
-                    bindings.push(ArgvBinding { index, name: name.clone(), converted, default });
+                    bindings.push(ArgvBinding {
+                        index,
+                        name: name.clone(),
+                        conversion: converted,
+                        default,
+                    });
                     continue;
                 }
                 _ => continue,
@@ -258,7 +274,7 @@ pub(super) fn assigned_arguments(text: &str) -> Vec<ArgvBinding> {
         bindings.extend(names.into_iter().enumerate().map(|(offset, name)| ArgvBinding {
             index: first_index.saturating_add(offset),
             name,
-            converted: None,
+            conversion: None,
             default: None,
         }));
     }
@@ -279,7 +295,7 @@ fn assignment_targets(tokens: &[PyToken]) -> Vec<String> {
         }
         names.push(name.clone());
         match before {
-            [before @ .., PyToken::Mark(',')] => rest = before,
+            [before @ .., PyToken::Punct(',')] => rest = before,
             _ => break,
         }
     }
@@ -293,20 +309,20 @@ fn parse_argv_element(tokens: &[PyToken]) -> Option<(usize, Option<String>, &[Py
     match tokens {
         [
             PyToken::Name(argv),
-            PyToken::Mark('['),
+            PyToken::Punct('['),
             PyToken::Name(index),
-            PyToken::Mark(']'),
+            PyToken::Punct(']'),
             rest @ ..,
         ] if is_argv(argv) => Some((index.parse().ok()?, None, rest)),
         // Match one level without recursion, because a file can nest calls arbitrarily deep.
         [
             PyToken::Name(convert),
-            PyToken::Mark('('),
+            PyToken::Punct('('),
             PyToken::Name(argv),
-            PyToken::Mark('['),
+            PyToken::Punct('['),
             PyToken::Name(index),
-            PyToken::Mark(']'),
-            PyToken::Mark(')'),
+            PyToken::Punct(']'),
+            PyToken::Punct(')'),
             rest @ ..,
         ] if is_argv(argv) => Some((index.parse().ok()?, Some(convert.clone()), rest)),
         _ => None,
@@ -328,15 +344,15 @@ fn parse_else_default(tokens: &[PyToken]) -> Option<PyValue> {
     let literal = match &tokens[else_index + 1..] {
         [
             PyToken::Name(path),
-            PyToken::Mark('('),
+            PyToken::Punct('('),
             text @ PyToken::Text(_),
-            PyToken::Mark(')'),
+            PyToken::Punct(')'),
             ..,
-        ] if matches!(path.as_str(), "Path" | "pathlib.Path" | "str") => value(&[text]),
-        [PyToken::Mark('-'), number @ PyToken::Name(_), ..] => {
-            value(&[&PyToken::Mark('-'), number])
+        ] if matches!(path.as_str(), "Path" | "pathlib.Path" | "str") => parse_value(&[text]),
+        [PyToken::Punct('-'), number @ PyToken::Name(_), ..] => {
+            parse_value(&[&PyToken::Punct('-'), number])
         }
-        [token, ..] => value(&[token]),
+        [token, ..] => parse_value(&[token]),
         [] => return None,
     };
     (!matches!(literal, PyValue::Code(_) | PyValue::None)).then_some(literal)
@@ -348,30 +364,30 @@ const PATH_TOKENS_MAX: usize = 12;
 /// Maximum number of tokens examined in one call's arguments.
 const ARGUMENT_TOKENS_MAX: usize = 400;
 
-fn call(name: &str, tokens: &[PyToken]) -> PyCall {
+fn parse_call(name: &str, tokens: &[PyToken]) -> PyCall {
     let mut call = PyCall {
         name: name.to_owned(),
-        assigned: None,
+        assigned_to: None,
         receiver: None,
         positional: Vec::new(),
         keywords: Vec::new(),
     };
-    for argument in arguments(tokens) {
+    for argument in split_arguments(tokens) {
         add_argument(&mut call, &argument);
     }
     call
 }
 
 /// Splits `tokens` into arguments, up to the closing parenthesis.
-fn arguments(tokens: &[PyToken]) -> Vec<Vec<&PyToken>> {
+fn split_arguments(tokens: &[PyToken]) -> Vec<Vec<&PyToken>> {
     let mut depth = 0usize;
     let mut arguments: Vec<Vec<&PyToken>> = vec![Vec::new()];
     for token in tokens.iter().take(ARGUMENT_TOKENS_MAX) {
         match token {
-            PyToken::Mark('(' | '[' | '{') => depth += 1,
-            PyToken::Mark(')' | ']' | '}') if depth == 0 => break,
-            PyToken::Mark(')' | ']' | '}') => depth -= 1,
-            PyToken::Mark(',') if depth == 0 => {
+            PyToken::Punct('(' | '[' | '{') => depth += 1,
+            PyToken::Punct(')' | ']' | '}') if depth == 0 => break,
+            PyToken::Punct(')' | ']' | '}') => depth -= 1,
+            PyToken::Punct(',') if depth == 0 => {
                 arguments.push(Vec::new());
                 continue;
             }
@@ -385,19 +401,19 @@ fn arguments(tokens: &[PyToken]) -> Vec<Vec<&PyToken>> {
 fn add_argument(call: &mut PyCall, argument: &[&PyToken]) {
     match argument {
         [] => {}
-        [PyToken::Name(key), PyToken::Mark('='), rest @ ..]
-            if !matches!(rest, [PyToken::Mark('='), ..]) =>
+        [PyToken::Name(key), PyToken::Punct('='), rest @ ..]
+            if !matches!(rest, [PyToken::Punct('='), ..]) =>
         {
-            call.keywords.push((key.clone(), value(rest)));
+            call.keywords.push((key.clone(), parse_value(rest)));
         }
-        expression => call.positional.push(value(expression)),
+        expression => call.positional.push(parse_value(expression)),
     }
 }
 
-fn value(tokens: &[&PyToken]) -> PyValue {
+fn parse_value(tokens: &[&PyToken]) -> PyValue {
     match tokens {
         [PyToken::Name(word)] => parse_word(word),
-        [PyToken::Mark('-'), PyToken::Name(word)] => match parse_word(word) {
+        [PyToken::Punct('-'), PyToken::Name(word)] => match parse_word(word) {
             PyValue::Int(number) => PyValue::Int(-number),
             PyValue::Float(number) => PyValue::Float(-number),
             _ => PyValue::Code(format!("-{word}")),
@@ -412,12 +428,12 @@ fn value(tokens: &[&PyToken]) -> PyValue {
             });
             PyValue::Text(parts.collect())
         }
-        [PyToken::Name(path), PyToken::Mark('('), PyToken::Text(text), PyToken::Mark(')')]
+        [PyToken::Name(path), PyToken::Punct('('), PyToken::Text(text), PyToken::Punct(')')]
             if matches!(path.as_str(), "Path" | "pathlib.Path" | "str") =>
         {
             PyValue::Text(text.clone())
         }
-        [PyToken::Mark('[' | '('), inner @ .., PyToken::Mark(']' | ')')] => parse_list(inner),
+        [PyToken::Punct('[' | '('), inner @ .., PyToken::Punct(']' | ')')] => parse_list(inner),
         expression => PyValue::Code(
             expression.iter().map(|token| token_source(token)).collect::<Vec<_>>().join(" "),
         ),
@@ -426,19 +442,20 @@ fn value(tokens: &[&PyToken]) -> PyValue {
 
 /// Parses a flat list. A list with nested brackets is treated as code.
 fn parse_list(inner: &[&PyToken]) -> PyValue {
-    if inner.iter().any(|token| matches!(token, PyToken::Mark('(' | '[' | '{' | ')' | ']' | '}'))) {
+    if inner.iter().any(|token| matches!(token, PyToken::Punct('(' | '[' | '{' | ')' | ']' | '}')))
+    {
         return PyValue::Code("[…]".into());
     }
 
     let items =
-        inner.split(|token| matches!(token, PyToken::Mark(','))).filter(|item| !item.is_empty());
+        inner.split(|token| matches!(token, PyToken::Punct(','))).filter(|item| !item.is_empty());
     PyValue::List(items.map(parse_list_item).collect())
 }
 
 fn parse_list_item(item: &[&PyToken]) -> PyValue {
     match item {
-        [PyToken::Name(_) | PyToken::Text(_)] | [PyToken::Mark('-'), PyToken::Name(_)] => {
-            value(item)
+        [PyToken::Name(_) | PyToken::Text(_)] | [PyToken::Punct('-'), PyToken::Name(_)] => {
+            parse_value(item)
         }
         expression => PyValue::Code(expression.iter().map(|token| token_source(token)).collect()),
     }
@@ -448,7 +465,7 @@ fn token_source(token: &PyToken) -> String {
     match token {
         PyToken::Name(word) => word.clone(),
         PyToken::Text(text) => format!("{text:?}"),
-        PyToken::Mark(mark) => mark.to_string(),
+        PyToken::Punct(mark) => mark.to_string(),
     }
 }
 

@@ -14,8 +14,8 @@ mod script;
 use std::path::Path;
 
 pub(super) use code::CodeIndex;
-pub(super) use config::MODEL_ENDINGS;
-pub(super) use data::within;
+pub(super) use config::MODEL_EXTENSIONS;
+pub(super) use data::is_within;
 pub(super) use environment::Environment;
 pub(super) use files::{RepositoryFiles, folder_of};
 pub(super) use find::is_auxiliary_file;
@@ -29,9 +29,9 @@ use find::{ScriptFinder, ScriptPurpose};
 pub struct DataPath {
     pub path: String,
     pub bytes: u64,
-    pub folder: bool,
+    pub is_folder: bool,
     /// The target, if the path is a symlink.
-    pub link: Option<String>,
+    pub link_target: Option<String>,
 }
 
 /// Data that a script reads but that does not exist.
@@ -51,18 +51,18 @@ pub(super) struct Repository {
     pub(super) serve: Option<Script>,
     pub(super) environment: Environment,
     pub(super) data: Vec<DataPath>,
-    pub(super) absent: Vec<MissingData>,
+    pub(super) missing_data: Vec<MissingData>,
     /// Partly tracked directories with too many data files to list as inputs, each with its file
     /// count.
-    pub(super) scattered: Vec<(String, usize)>,
+    pub(super) partly_tracked_folders: Vec<(String, usize)>,
     /// Data that the code snapshot contains but git does not track.
     pub(super) untracked_data: Vec<String>,
     pub(super) in_git: bool,
     pub(super) default_branch: Option<String>,
     /// Whether the repository has notebooks, which are not analysed.
-    pub(super) notebooks: bool,
+    pub(super) has_notebooks: bool,
     /// Why a script was not chosen although there were candidates, with the remedy.
-    pub(super) undecided: Vec<String>,
+    pub(super) ambiguities: Vec<String>,
     /// The paths that git ignores; directories end in `/`.
     pub(super) ignored: Vec<String>,
     pub(super) files: RepositoryFiles,
@@ -76,7 +76,7 @@ pub(super) fn list(root: &Path) -> Repository {
         in_git: ignored.is_some(),
         ignored: ignored.unwrap_or_default(),
         default_branch: git::default_branch(root),
-        notebooks: files.has_notebooks(),
+        has_notebooks: files.has_notebooks(),
         environment: Environment::read(root, &files),
         files,
         ..Repository::default()
@@ -88,7 +88,7 @@ impl Repository {
     pub(super) fn find_scripts(&mut self, root: &Path) {
         if let projects @ [first, _, _, ..] = environment::separate_projects(&self.files).as_slice()
         {
-            self.undecided.push(format!(
+            self.ambiguities.push(format!(
                 "this directory holds {} projects with their own dependencies: run `runyard init` in one of \
                  them, such as `{first}`",
                 projects.len()
@@ -106,7 +106,7 @@ impl Repository {
         let serve = find(ScriptPurpose::Serve);
 
         (self.prepare, self.train, self.eval, self.serve) = (prepare, train, eval, serve);
-        self.undecided = undecided;
+        self.ambiguities = undecided;
         self.find_data(root);
     }
 
@@ -124,10 +124,10 @@ impl Repository {
 
     fn find_data(&mut self, root: &Path) {
         let ignored = self.in_git.then_some(self.ignored.as_slice());
-        self.data = data::find(root, ignored, &self.files.links, self);
-        self.scattered = data::scattered(&mut self.data);
-        self.untracked_data = data::untracked(root, &git::untracked(root), self);
-        self.absent = data::absent(root, self);
+        self.data = data::find(root, ignored, &self.files.skipped_links, self);
+        self.partly_tracked_folders = data::take_partly_tracked_folders(&mut self.data);
+        self.untracked_data = data::find_untracked(root, &git::untracked(root), self);
+        self.missing_data = data::find_missing(root, self);
     }
 
     /// Returns whether the code snapshot contains `path` or anything under it.

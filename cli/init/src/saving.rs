@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::paths::is_relative;
-use crate::python::{PyCall, PyValue, calls, constants_with, path};
+use crate::python::{PyCall, PyValue, calls, constants_with, evaluate_path};
 
 /// What to write for a script that saves checkpoints.
 #[derive(Debug, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl ScriptCalls {
 
     /// Evaluates a path inside the working directory.
     fn path(&self, value: Option<&PyValue>) -> Option<String> {
-        let path = path(value?, &self.paths)?;
+        let path = evaluate_path(value?, &self.paths)?;
         let path = path.trim_start_matches("./").trim_end_matches('/');
         (is_relative(path) && path != ".").then(|| path.to_owned())
     }

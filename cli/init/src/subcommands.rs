@@ -78,7 +78,7 @@ pub(super) fn top_level_options(text: &str) -> Vec<ScriptOption> {
 }
 
 /// Returns the source of a top-level function, or all of `text` if there is no such function.
-pub(super) fn body<'t>(text: &'t str, function: &str) -> &'t str {
+pub(super) fn function_source<'t>(text: &'t str, function: &str) -> &'t str {
     let def_prefix = format!("def {function}(");
     let mut start = None;
     let mut offset = 0;
@@ -105,7 +105,7 @@ fn find_argparse_subcommands(text: &str) -> Vec<ScriptSubcommand> {
         let owner = call.name.strip_suffix(".add_argument").and_then(|name| by_variable.get(name));
         match (call.method(), call.positional.first(), owner) {
             ("add_parser", Some(PyValue::Text(name)), _) => {
-                if let Some(variable) = &call.assigned {
+                if let Some(variable) = &call.assigned_to {
                     by_variable.insert(variable.clone(), commands.len());
                 }
                 let function = guess_subcommand_function(text, name);
@@ -246,8 +246,8 @@ fn option_from_parameter(parameter: &PyParameter, is_fire: bool) -> Option<Scrip
         required: !is_optional,
         choices: Vec::new(),
         help,
-        switch: kind == OptionType::Bool && !is_fire,
-        told: false,
+        is_switch: kind == OptionType::Bool && !is_fire,
+        has_documented_value: false,
     })
 }
 
@@ -315,7 +315,10 @@ mod tests {
     #[test]
     fn a_function_ends_where_the_next_statement_begins() {
         let text = "A = 1\ndef train(\n    x,\n):\n    a()\n\n    b()\n# c\ndef eval(): ...\n";
-        assert_eq!(body(text, "train"), "def train(\n    x,\n):\n    a()\n\n    b()\n# c\n");
-        assert_eq!(body(text, "none"), text);
+        assert_eq!(
+            function_source(text, "train"),
+            "def train(\n    x,\n):\n    a()\n\n    b()\n# c\n"
+        );
+        assert_eq!(function_source(text, "none"), text);
     }
 }

@@ -22,7 +22,7 @@ impl StreamingList {
 
     /// Returns whether the output format is structured, so that items should be written through
     /// this list.
-    pub fn wanted(&self) -> bool {
+    pub fn is_structured(&self) -> bool {
         matches!(
             self.format,
             Some(

@@ -37,12 +37,12 @@ pub use runyard_text::{
     Sanitiser, TailScreen, code_block, escape_markdown, join_lines, plain, shorten,
 };
 pub use screen::Screen;
-pub use stage_summary::{remains, stage_span, waits};
-pub use sweep_summary::{best_trial_facts, sweep_words};
+pub use stage_summary::{describe_wait, final_stage_summary, stage_span};
+pub use sweep_summary::{best_trial_facts, describe_sweep_progress};
 pub use table::{Cell, Column, Table};
 pub use units::{
     age, bytes, count, cpus, duration, energy, format_money, gpu_amount, minute, number, percent,
     time,
 };
 pub use view::{FormatParser, OutputFormat, Printable, json_of};
-pub use wrap::{fitted, wrap_text};
+pub use wrap::{wrap_text, wrap_with_indent};

@@ -106,14 +106,14 @@ impl Printer {
     }
 
     /// Returns the render options, with the current time.
-    pub fn look(&self) -> RenderOptions {
+    pub fn render_options(&self) -> RenderOptions {
         RenderOptions { now_ms: now_ms(), ..self.render_options.clone() }
     }
 
     /// Prints a value in the selected format.
     pub fn show(&self, printable: &dyn Printable) -> Result<()> {
         self.print_staleness_note();
-        let options = self.look();
+        let options = self.render_options();
         let format = match &self.format {
             None if self.quiet => &OutputFormat::Name,
             None => &OutputFormat::Table,
@@ -141,19 +141,19 @@ impl Printer {
             },
         };
 
-        self.data(text.as_bytes())
+        self.write_stdout(text.as_bytes())
     }
 
     /// Prints `value` only if a structured format was selected. For commands whose human-readable
     /// output is just a note.
-    pub fn answer(&self, value: &Value) -> Result<()> {
+    pub fn show_if_structured(&self, value: &Value) -> Result<()> {
         let value = || self.document(value.clone());
         match &self.format {
-            Some(OutputFormat::Json) => self.data(pretty_json(&value()).as_bytes()),
-            Some(OutputFormat::Yaml) => self.data(yaml::document(&value()).as_bytes()),
-            Some(OutputFormat::Jsonl) => self.data(json_lines(&value()).as_bytes()),
+            Some(OutputFormat::Json) => self.write_stdout(pretty_json(&value()).as_bytes()),
+            Some(OutputFormat::Yaml) => self.write_stdout(yaml::document(&value()).as_bytes()),
+            Some(OutputFormat::Jsonl) => self.write_stdout(json_lines(&value()).as_bytes()),
             Some(OutputFormat::Template(template)) => {
-                self.data(template.render(&value())?.as_bytes())
+                self.write_stdout(template.render(&value())?.as_bytes())
             }
             _ => Ok(()),
         }
@@ -167,7 +167,7 @@ impl Printer {
     }
 
     /// Writes bytes to stdout.
-    pub fn data(&self, bytes: &[u8]) -> Result<()> {
+    pub fn write_stdout(&self, bytes: &[u8]) -> Result<()> {
         self.print_staleness_note();
         let mut out = std::io::stdout().lock();
         out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| match error.kind() {
@@ -192,7 +192,7 @@ impl Printer {
     }
 
     /// Suggests the next command to run.
-    pub fn next(&self, command: &str) {
+    pub fn suggest_command(&self, command: &str) {
         self.note(&format!("→ {command}"));
     }
 
@@ -211,17 +211,17 @@ impl Printer {
                 value => drop(document.insert((*key).to_owned(), value)),
             }
         }
-        self.answer(&Value::Object(document))
+        self.show_if_structured(&Value::Object(document))
     }
 
     /// Starts a streaming list in the selected format.
-    pub fn items(&self) -> StreamingList {
+    pub fn streaming_list(&self) -> StreamingList {
         StreamingList::new(self.format.clone(), self.age_ms.load(Ordering::Relaxed))
     }
 
     /// Checks that the format works with `--watch`. JSON and YAML do not, because repeated output
     /// is not a single document.
-    pub fn may_repeat(&self) -> Result<()> {
+    pub fn check_watch_format(&self) -> Result<()> {
         match self.format {
             Some(OutputFormat::Json | OutputFormat::Yaml) => Err(CliError::usage(
                 "--watch cannot be used with -o json or -o yaml, which print a single document",

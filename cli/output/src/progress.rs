@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::approval::{describe_approval, stages_awaiting_approval};
 use crate::progress_choice::ProgressChoice;
-use crate::stage_summary::{cut, further_checks, waits, words};
+use crate::stage_summary::{describe_wait, further_checks, summarize_stage, truncate_wait_line};
 use crate::sweep_summary::{first_failure, milestone};
 use crate::{Printer, glyph, plain, tone};
 
@@ -72,12 +72,12 @@ impl Progress {
     }
 
     /// Writes data to stdout, above the live display.
-    pub fn data(&self, bytes: &[u8]) -> Result<()> {
-        self.bars.suspend(|| self.printer.data(bytes))
+    pub fn write_stdout(&self, bytes: &[u8]) -> Result<()> {
+        self.bars.suspend(|| self.printer.write_stdout(bytes))
     }
 
     /// Adds a progress bar for a byte transfer.
-    pub fn bytes(&self, label: &'static str) -> ByteProgress {
+    pub fn byte_bar(&self, label: &'static str) -> ByteProgress {
         let bar = self.bars.add(ProgressBar::new(0));
         bar.set_style(style(
             "{prefix} {bar:24} {decimal_bytes}/{decimal_total_bytes} {decimal_bytes_per_sec}",
@@ -87,7 +87,7 @@ impl Progress {
     }
 
     /// Creates a display of a run's stages.
-    pub fn stages(&self) -> StageProgressBars {
+    pub fn stage_bars(&self) -> StageProgressBars {
         StageProgressBars {
             progress: self.clone(),
             bars: Vec::new(),
@@ -157,7 +157,7 @@ impl StageProgressBars {
     ///
     /// # Cancel safety
     /// As cancel-safe as `future`.
-    pub async fn until<T>(&mut self, future: impl Future<Output = T>) -> T {
+    pub async fn redraw_until<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
         loop {
             // Measure from the last draw, or frequent updates would postpone the tick forever.
@@ -171,8 +171,8 @@ impl StageProgressBars {
     }
 
     /// Shows why the run is waiting, unless the reason is unchanged.
-    pub fn waits(&mut self, response: &v1::WhyResponse) {
-        let new_reason = Some(waits(response));
+    pub fn show_wait_reason(&mut self, response: &v1::WhyResponse) {
+        let new_reason = Some(describe_wait(response));
         if self.wait_reason == new_reason {
             return;
         }
@@ -277,8 +277,10 @@ impl StageProgressBars {
             let wait_reason =
                 wait_reason.filter(|(name, _)| stage.state == "queued" && *name == stage.name);
             let summary = match wait_reason {
-                Some((_, reason)) => cut(reason, summary_width.unwrap_or(usize::MAX)),
-                None => words(stage, now),
+                Some((_, reason)) => {
+                    truncate_wait_line(reason, summary_width.unwrap_or(usize::MAX))
+                }
+                None => summarize_stage(stage, now),
             };
             let style = if use_color { tone(&stage.state).style() } else { anstyle::Style::new() };
             bar.set_message(format!(
@@ -298,7 +300,7 @@ impl StageProgressBars {
     fn print_changes(&mut self, run: &v1::Run) {
         for stage in &run.stages {
             // Omit the elapsed time, so that only real changes print a line.
-            let summary = words(stage, 0);
+            let summary = summarize_stage(stage, 0);
             let change_key = stage
                 .sweep
                 .as_ref()
@@ -329,17 +331,17 @@ mod tests {
             progress: ProgressChoice::Tty,
             ..PrinterOptions::default()
         });
-        let mut stages = Progress::new(&printer).stages();
+        let mut stages = Progress::new(&printer).stage_bars();
         let stage =
             v1::Stage { name: "train".into(), state: "running".into(), ..Default::default() };
         stages.update(&v1::Run { stages: vec![stage], ..Default::default() });
         let first = stages.drawn_at;
-        stages.until(tokio::time::sleep(TICK_INTERVAL * 3 / 2)).await;
+        stages.redraw_until(tokio::time::sleep(TICK_INTERVAL * 3 / 2)).await;
         let second = stages.drawn_at;
         assert!(second > first, "nothing came");
         let short = Duration::from_millis(20);
         while second.elapsed() < TICK_INTERVAL * 2 {
-            stages.until(tokio::time::sleep(short)).await;
+            stages.redraw_until(tokio::time::sleep(short)).await;
         }
         assert!(stages.drawn_at > second, "much came");
     }

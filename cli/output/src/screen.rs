@@ -49,7 +49,7 @@ impl Screen {
         };
 
         let screen = Self { printer: printer.clone(), keyboard, resize_signal };
-        screen.printer.data(ENTER)?;
+        screen.printer.write_stdout(ENTER)?;
         Ok(screen)
     }
 
@@ -67,7 +67,7 @@ impl Screen {
         // Erase the rest of each line. Omit the final newline, which would scroll the screen.
         let lines: Vec<String> =
             text.lines().take(rows.into()).map(|line| format!("{line}\x1b[K")).collect();
-        self.printer.data(format!("\x1b[H{}\x1b[J", lines.join("\n")).as_bytes())
+        self.printer.write_stdout(format!("\x1b[H{}\x1b[J", lines.join("\n")).as_bytes())
     }
 
     /// Waits until it is time to redraw. Returns `false` if the user quits.
@@ -82,7 +82,7 @@ impl Screen {
     }
 
     /// Waits until the user quits.
-    pub async fn left(&mut self) {
+    pub async fn wait_for_quit(&mut self) {
         wait_for_quit(&mut self.keyboard).await;
     }
 }
@@ -109,7 +109,7 @@ async fn wait_for_quit(keyboard: &mut Option<(File, Termios)>) {
 impl Drop for Screen {
     fn drop(&mut self) {
         // A terminal that is gone needs nothing.
-        let _ = self.printer.data(LEAVE);
+        let _ = self.printer.write_stdout(LEAVE);
         if let Some((_, saved_settings)) = &self.keyboard {
             let _ = tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, saved_settings);
         }

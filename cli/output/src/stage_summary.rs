@@ -3,11 +3,11 @@
 use runyard_proto::v1;
 
 use crate::approval::awaits_approval;
-use crate::{count, duration, fitted, glyph, plain, sweep_words};
+use crate::{count, describe_sweep_progress, duration, glyph, plain, wrap_with_indent};
 
 /// Summarizes a stage's state. Includes the elapsed time if the stage has ended or `now_ms` is
 /// non-zero.
-pub(super) fn words(stage: &v1::Stage, now_ms: u64) -> String {
+pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
     if awaits_approval(stage) {
         return plain(&stage.reason);
     }
@@ -82,7 +82,7 @@ fn summarize_sweep(stage: &v1::Stage, sweep: &v1::SweepProgress, now_ms: u64) ->
         summary.push_str(" from the cache");
     }
 
-    summary.push_str(&format!(": {}", sweep_words(sweep)));
+    summary.push_str(&format!(": {}", describe_sweep_progress(sweep)));
     if !stage.reason.is_empty() {
         summary.push_str(&format!("; {}", plain(&stage.reason)));
     }
@@ -104,7 +104,7 @@ fn reason(stage: &v1::Stage) -> &str {
     }
 }
 
-/// Returns the indented lines of a gate's summary that follow the one in [`words`].
+/// Returns the indented lines of a gate's summary that follow the one in [`summarize_stage`].
 pub(super) fn further_checks(stage: &v1::Stage) -> impl Iterator<Item = String> {
     let summary = if stage.kind == "gate" { reason(stage) } else { "" };
     summary.lines().skip(1).map(|line| format!("  {}", plain(line)))
@@ -112,7 +112,7 @@ pub(super) fn further_checks(stage: &v1::Stage) -> impl Iterator<Item = String> 
 
 /// Returns the summary to print after the live display is cleared: failed stages, and successful
 /// sweeps, gates and deployments.
-pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
+pub fn final_stage_summary(run: &v1::Run, width: Option<u16>) -> String {
     let is_reported = |stage: &&v1::Stage| match stage.state.as_str() {
         "failed" | "error" => true,
         "succeeded" => stage.sweep.is_some() || matches!(stage.kind.as_str(), "gate" | "deploy"),
@@ -121,7 +121,8 @@ pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
 
     let mut out = String::new();
     for stage in run.stages.iter().filter(is_reported) {
-        let checks: String = further_checks(stage).map(|line| fitted(&line, width)).collect();
+        let checks: String =
+            further_checks(stage).map(|line| wrap_with_indent(&line, width)).collect();
         let mut stage = stage.clone();
         // Further lines, such as installer output, are left to `runyard why`.
         let keep_first_line =
@@ -130,9 +131,9 @@ pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
         stage.tasks.iter_mut().for_each(|task| keep_first_line(&mut task.reason));
 
         let name = plain(&stage.name);
-        let summary = words(&stage, 0);
+        let summary = summarize_stage(&stage, 0);
         let line = format!("{} {name}: {}", glyph(&stage.state), summary.trim_end_matches(':'));
-        out.push_str(&fitted(&line, width));
+        out.push_str(&wrap_with_indent(&line, width));
         out.push_str(&checks);
     }
     out
@@ -144,7 +145,7 @@ const COMMAND_SEPARATOR: &str = " → ";
 const REASONS_MAX: usize = 3;
 
 /// Summarizes why a task is waiting: `GPUs busy on 2 nodes, draining on 1`.
-fn reasons(response: &v1::WhyResponse) -> String {
+fn summarize_reasons(response: &v1::WhyResponse) -> String {
     let mut phrases = Vec::new();
     for reason in response.reasons.iter().filter(|reason| reason.nodes > 0).take(REASONS_MAX) {
         // The details are left to `runyard why`.
@@ -167,18 +168,22 @@ fn reasons(response: &v1::WhyResponse) -> String {
 }
 
 /// Returns the waiting stage's name, and a line with the reasons and the `runyard why` command.
-pub fn waits(response: &v1::WhyResponse) -> (String, String) {
+pub fn describe_wait(response: &v1::WhyResponse) -> (String, String) {
     let (run, task) = response.task.split_once('/').unwrap_or((&response.task, ""));
     let stage = task.split('[').next().unwrap_or_default();
     (
         plain(stage),
-        format!("queued: {}{COMMAND_SEPARATOR}runyard why {}", reasons(response), plain(run)),
+        format!(
+            "queued: {}{COMMAND_SEPARATOR}runyard why {}",
+            summarize_reasons(response),
+            plain(run)
+        ),
     )
 }
 
-/// Truncates a line from [`waits`] to `columns`. The reasons are shortened, and the command that
+/// Truncates a line from [`describe_wait`] to `columns`. The reasons are shortened, and the command that
 /// lists them all is kept.
-pub(super) fn cut(line: &str, columns: usize) -> String {
+pub(super) fn truncate_wait_line(line: &str, columns: usize) -> String {
     let excess = line.chars().count().saturating_sub(columns);
     if excess == 0 {
         return line.to_owned();
@@ -211,7 +216,7 @@ mod tests {
             ],
             ..Default::default()
         };
-        let (stage, words) = waits(&why);
+        let (stage, words) = describe_wait(&why);
         assert_eq!(stage, "train");
         assert_eq!(
             words,
@@ -219,16 +224,19 @@ mod tests {
         );
         // The space left in 80 columns after the stage's name, and then a width shorter than the
         // reasons alone.
-        let narrow = cut(&words, 71);
+        let narrow = truncate_wait_line(&words, 71);
         assert_eq!(
             narrow,
             "queued: GPUs busy on 2 nodes, draining on 1, tai… → runyard why churn-3"
         );
-        assert_eq!(cut(&words, 47), "queued: GPUs busy on 2 n… → runyard why churn-3");
-        assert_eq!(cut(&words, words.chars().count()), words);
+        assert_eq!(
+            truncate_wait_line(&words, 47),
+            "queued: GPUs busy on 2 n… → runyard why churn-3"
+        );
+        assert_eq!(truncate_wait_line(&words, words.chars().count()), words);
         why.reasons.clear();
         why.sentence = "it is about to be placed".into();
-        assert_eq!(waits(&why).1, "queued: it is about to be placed → runyard why churn-3");
+        assert_eq!(describe_wait(&why).1, "queued: it is about to be placed → runyard why churn-3");
     }
 
     #[test]
@@ -248,17 +256,20 @@ mod tests {
             ],
             ..Default::default()
         };
-        let narrow = remains(&run, Some(30));
+        let narrow = final_stage_summary(&run, Some(30));
         assert_eq!(narrow, "✗ gate: failed: accuracy:\n  lower than the champion\n");
         run.stages = vec![stage("gate", "gate", "failed", "f1 fails: 0.4\nlatency passes: 9")];
-        assert_eq!(words(&run.stages[0], 0), "failed: f1 fails: 0.4");
-        assert_eq!(remains(&run, None), "✗ gate: failed: f1 fails: 0.4\n  latency passes: 9\n");
+        assert_eq!(summarize_stage(&run.stages[0], 0), "failed: f1 fails: 0.4");
+        assert_eq!(
+            final_stage_summary(&run, None),
+            "✗ gate: failed: f1 fails: 0.4\n  latency passes: 9\n"
+        );
         run.stages = vec![
             stage("train", "task", "failed", "pip failed:\nno such package"),
             stage("serve", "deploy", "succeeded", "churn revision 2 serves"),
         ];
         assert_eq!(
-            remains(&run, Some(80)),
+            final_stage_summary(&run, Some(80)),
             "✗ train: failed: pip failed\n✓ serve: succeeded: churn revision 2 serves\n"
         );
     }
@@ -272,7 +283,7 @@ mod tests {
         let stage =
             |state: &str, tasks| v1::Stage { state: state.into(), tasks, ..Default::default() };
         assert_eq!(
-            words(&stage("running", vec![running.clone()]), 61_000),
+            summarize_stage(&stage("running", vec![running.clone()]), 61_000),
             "running on gpu-01 1m00s"
         );
         let cached = v1::Task {
@@ -281,7 +292,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            words(&stage("succeeded", vec![cached]), 5),
+            summarize_stage(&stage("succeeded", vec![cached]), 5),
             "succeeded from the cache (same code, data and parameters as digits-1)"
         );
         let worker = v1::Worker {
@@ -295,9 +306,12 @@ mod tests {
         let placed = v1::Task { attempts: vec![attempt], ..Default::default() };
         let starting = stage("starting", vec![placed]);
         let brief = "starting on gpu-01: building the Python environment";
-        assert_eq!(words(&starting, 0), brief);
-        assert_eq!(words(&starting, 5), format!("{brief}: Collecting torch"));
+        assert_eq!(summarize_stage(&starting, 0), brief);
+        assert_eq!(summarize_stage(&starting, 5), format!("{brief}: Collecting torch"));
         let done = v1::Task { started_ms: 1_000, ended_ms: 3_000, ..Default::default() };
-        assert_eq!(words(&stage("running", vec![done, running]), 0), "running 1/2 on gpu-01");
+        assert_eq!(
+            summarize_stage(&stage("running", vec![done, running]), 0),
+            "running 1/2 on gpu-01"
+        );
     }
 }

@@ -7,7 +7,7 @@ use runyard_proto::v1;
 use crate::{count, number};
 
 /// Summarizes a sweep's progress: `12/60 trials (3 stopped early), best 0.31`.
-pub fn sweep_words(sweep: &v1::SweepProgress) -> String {
+pub fn describe_sweep_progress(sweep: &v1::SweepProgress) -> String {
     let mut summary = format!("{}/{} trials", sweep.finished, sweep.planned);
     let incomplete_counts: Vec<String> =
         [(sweep.stopped, "stopped early"), (sweep.failed, "failed")]
@@ -109,13 +109,13 @@ mod tests {
 
     #[test]
     fn sweep_words_name_only_what_has_happened() {
-        assert_eq!(sweep_words(&sweep()), "12/60 trials, best 0.31");
+        assert_eq!(describe_sweep_progress(&sweep()), "12/60 trials, best 0.31");
         let unscored = v1::SweepProgress { failed: 12, best_value: None, ..sweep() };
-        assert_eq!(sweep_words(&unscored), "12/60 trials (12 failed)");
+        assert_eq!(describe_sweep_progress(&unscored), "12/60 trials (12 failed)");
         assert_eq!(best_trial_facts(&unscored), []);
         let confirming = v1::SweepProgress { stopped: 3, failed: 1, confirming: true, ..sweep() };
         assert_eq!(
-            sweep_words(&confirming),
+            describe_sweep_progress(&confirming),
             "12/60 trials (3 stopped early, 1 failed), best 0.31, confirming it"
         );
     }

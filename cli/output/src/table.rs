@@ -30,7 +30,7 @@ impl Column {
     }
 
     /// Creates a column that is never truncated, for values such as IDs and times.
-    pub const fn whole(title: &'static str) -> Self {
+    pub const fn untruncated(title: &'static str) -> Self {
         Self { title: Cow::Borrowed(title), csv_title: None, wide: false, is_never_truncated: true }
     }
 

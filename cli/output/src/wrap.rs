@@ -19,7 +19,7 @@ pub fn wrap_text(text: &str, width: usize) -> Vec<String> {
 }
 
 /// Wraps a line to `width` with a hanging indent, and appends a newline.
-pub fn fitted(line: &str, width: Option<u16>) -> String {
+pub fn wrap_with_indent(line: &str, width: Option<u16>) -> String {
     let text = line.trim_start();
     let indent = " ".repeat(line.len() - text.len());
     let hanging_indent = indent.len() + 2;
@@ -35,9 +35,9 @@ mod tests {
     #[test]
     fn wrapped_continuation_lines_are_indented() {
         let line = "  margin 2 pt: fail, by far";
-        assert_eq!(fitted(line, None), format!("{line}\n"));
-        assert_eq!(fitted(line, Some(20)), "  margin 2 pt:\n    fail, by far\n");
-        assert_eq!(fitted("", Some(20)), "\n");
+        assert_eq!(wrap_with_indent(line, None), format!("{line}\n"));
+        assert_eq!(wrap_with_indent(line, Some(20)), "  margin 2 pt:\n    fail, by far\n");
+        assert_eq!(wrap_with_indent("", Some(20)), "\n");
     }
 
     #[test]

@@ -60,7 +60,7 @@ const CTRL_C: u8 = 3;
 const LINE_BYTES_MAX: usize = 4_095;
 
 /// Prompts for `subject` on the terminal and reads one line without echo.
-pub(crate) fn hidden(env: &CommandContext, subject: &str) -> Result<String> {
+pub(crate) fn prompt_hidden(env: &CommandContext, subject: &str) -> Result<String> {
     env.check_prompt_allowed(subject)?;
 
     let input = std::io::stdin();

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::store::{BlobLocation, StoreFiles};
-use runyard_datadir::blob_dir::{parse_location, remembered};
+use runyard_datadir::blob_dir::{parse_location, recorded_location};
 use runyard_datadir::directory::store_dir;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::v1::BackupFile;
 use runyard_replication::StateView;
 use runyard_state::entity::CompletedBackup;
-use runyard_support::instant;
+use runyard_support::format_rfc3339;
 use runyard_types::TimestampMs;
 
 use crate::error::BackupError;
@@ -80,7 +80,7 @@ pub fn resolve_backup_dir(dir: &Path) -> Result<BackupDir, BackupError> {
         fs_err::read_dir(dir).map_err(BackupError::io(dir))?;
         // If the data directory's blob store setting is unreadable, look in the data directory
         // itself.
-        stores.extend(remembered(dir).ok().flatten());
+        stores.extend(recorded_location(dir).ok().flatten());
         stores.push(BlobLocation::Folder(store_dir(dir)));
     }
 
@@ -123,8 +123,8 @@ pub fn list(dir: &BackupDir) -> Result<Vec<ListedBackup>, BackupError> {
 
 /// Returns the file name of the backup scheduled for `due`. The name includes the generation, so
 /// that a restored or recovered cluster never overwrites backups of an earlier generation.
-fn name(due: TimestampMs, generation: u64) -> String {
-    let due = instant(due).replace(['-', ':'], "");
+fn scheduled_file_name(due: TimestampMs, generation: u64) -> String {
+    let due = format_rfc3339(due).replace(['-', ':'], "");
     format!("{due}-{generation}{SUFFIX}")
 }
 
@@ -154,10 +154,10 @@ pub fn create_scheduled(
 ) -> io::Result<CompletedBackup> {
     // Check that the store is mounted. Otherwise the backup would end up on a local disk, where it
     // would not be found.
-    store.reach().map_err(io::Error::other)?;
+    store.check_reachable().map_err(io::Error::other)?;
 
     let dir = scheduled_backups(store);
-    let file = name(due, identity.generation);
+    let file = scheduled_file_name(due, identity.generation);
     let summary = match dir.verify(&file) {
         Ok(summary) => summary,
         Err(_) => {
@@ -189,7 +189,7 @@ pub fn prune(store: &BlobStore, identity: &ClusterIdentity, keep: u32) -> Result
 
 #[cfg(test)]
 mod tests {
-    use runyard_datadir::blob_dir::remember;
+    use runyard_datadir::blob_dir::record_location;
 
     use super::*;
 
@@ -205,7 +205,7 @@ mod tests {
         }
         let shared = dir.path().join("shared");
         fs_err::create_dir_all(shared.join(FOLDER)).expect("made");
-        remember(&server, &BlobLocation::Folder(shared.clone())).expect("written");
+        record_location(&server, &BlobLocation::Folder(shared.clone())).expect("written");
         assert_eq!(resolved(&server), shared.join(FOLDER));
         assert_eq!(resolved(dir.path()), dir.path());
         resolve_backup_dir(&dir.path().join("typo")).expect_err("it does not exist");

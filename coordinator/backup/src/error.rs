@@ -17,15 +17,15 @@ pub enum BackupError {
         source: std::io::Error,
     },
     #[error("{} is not a Runyard backup", path.display())]
-    Foreign { path: PathBuf },
+    NotABackup { path: PathBuf },
     #[error("{} has format {found}, but runyard {} supports only formats up to {supported}", path.display(), env!("CARGO_PKG_VERSION"))]
-    Newer { path: PathBuf, found: u32, supported: u32 },
+    UnsupportedFormat { path: PathBuf, found: u32, supported: u32 },
     #[error("{} is corrupt at byte {offset}: {reason}", path.display())]
     Damaged { path: PathBuf, offset: u64, reason: String },
     /// The checksums match, but authentication failed: the file was modified after a coordinator
     /// wrote it.
     #[error("{} was modified after it was written: authentication with the cluster's sealing key failed", path.display())]
-    Changed { path: PathBuf },
+    Tampered { path: PathBuf },
     #[error("cannot use the sealing key in {}", path.display())]
     Key {
         path: PathBuf,
@@ -36,7 +36,7 @@ pub enum BackupError {
          each previous key", path.display())]
     NoKey { path: PathBuf },
     #[error("{} contains sealing key {found}, but the backup requires key {required}", path.display())]
-    OtherKey { path: PathBuf, found: String, required: String },
+    WrongKey { path: PathBuf, found: String, required: String },
     #[error("cannot use the state in {}: {reason}", path.display())]
     State { path: PathBuf, reason: String },
     #[error("failed to read the blob store")]
@@ -55,11 +55,11 @@ pub enum BackupError {
     /// process creates in it.
     #[error("{} is owned by {owner}, but this command runs as {user}: the coordinator would be unable to read \
          the files created there", dir.display())]
-    OtherUser { dir: PathBuf, owner: String, user: String },
+    WrongUser { dir: PathBuf, owner: String, user: String },
     #[error(
         "the coordinator in {} is the cluster's only member and needs no recovery; just start it", dir.display()
     )]
-    Alone { dir: PathBuf },
+    SoleMember { dir: PathBuf },
 }
 
 impl BackupError {

@@ -133,7 +133,7 @@ impl BackupReader {
             digest: blake3::Hasher::new(),
         };
 
-        let not_a_backup = || BackupError::Foreign { path: path.to_owned() };
+        let not_a_backup = || BackupError::NotABackup { path: path.to_owned() };
         let mut magic = [0; 8];
         match reader.source.read_exact(&mut magic) {
             Ok(()) if magic == *MAGIC => {}
@@ -148,7 +148,7 @@ impl BackupReader {
 
         let format = u32::from_le_bytes(reader.read_array()?);
         if format != FORMAT {
-            return Err(BackupError::Newer {
+            return Err(BackupError::UnsupportedFormat {
                 path: path.to_owned(),
                 found: format,
                 supported: FORMAT,
@@ -201,11 +201,11 @@ impl BackupReader {
 
     /// Verifies the checksums and digest of the rest of the file.
     pub(crate) fn skip_to_end(mut self) -> Result<(), BackupError> {
-        while let BackupPart::State(_) = self.next()? {}
+        while let BackupPart::State(_) = self.next_part()? {}
         Ok(())
     }
 
-    pub(crate) fn next(&mut self) -> Result<BackupPart, BackupError> {
+    pub(crate) fn next_part(&mut self) -> Result<BackupPart, BackupError> {
         let part = self.read_part()?;
         if !part.is_empty() {
             return Ok(BackupPart::State(part));
@@ -265,7 +265,7 @@ mod tests {
         let (_, mut reader) = BackupReader::open(path)?;
         let mut state = Vec::new();
         loop {
-            match reader.next()? {
+            match reader.next_part()? {
                 BackupPart::State(part) => state.extend(part),
                 BackupPart::End(ending) => return Ok((state, ending.verify_backup_mac(key))),
             }
@@ -300,7 +300,8 @@ mod tests {
                     let near = (at as u64).abs_diff(offset) <= PART_BYTES as u64 + 8;
                     assert!(near, "a flip at {at} is told as {offset}");
                 }
-                Err(BackupError::Foreign { .. } | BackupError::Newer { .. }) if at < 12 => {}
+                Err(BackupError::NotABackup { .. } | BackupError::UnsupportedFormat { .. })
+                    if at < 12 => {}
                 other => panic!("a flip at {at}: {other:?}"),
             }
         }

@@ -20,8 +20,10 @@ pub use error::BackupError;
 pub use format::verify_backup_file;
 pub use header::{BackupSummary, StoreSummary};
 pub use location::{BackupDir, backup_size};
-pub use restore::{ClusterRecovery, RecoveryReport, RestoreCa, RestoreReport, recover, restore};
-pub use retention::{for_each_kept_state, keep_saved, prune_saved};
+pub use restore::{
+    ClusterRecovery, RecoveryReport, RestoreCa, RestoreReport, prepare_recovery, restore,
+};
+pub use retention::{for_each_retained_state, prune_saved, retain_saved_backup};
 pub use schedule::{BackupAction, next_due};
 pub use verify::{BlobCheckReport, VerifiedBackup, inspect, verify};
 pub use write::write;

@@ -13,7 +13,7 @@ use crate::header::{BackupHeader, BackupSummary};
 
 pub(crate) const SUFFIX: &str = ".backup";
 /// File name prefix of a backup that is being written to a directory.
-pub(crate) const ASIDE: &str = ".tmp-";
+pub(crate) const TEMPORARY_PREFIX: &str = ".tmp-";
 /// How much of an object is requested for its header.
 const HEADER_BYTES: u32 = 64 << 10;
 
@@ -31,13 +31,13 @@ impl BackupDir {
     }
 
     /// Splits the `s3://` URL of a backup into its directory and name. Returns `None` for a path.
-    pub(crate) fn of_url(path: &Path) -> Result<Option<(Self, String)>, BackupError> {
+    pub(crate) fn split_url(path: &Path) -> Result<Option<(Self, String)>, BackupError> {
         let Some(url) = path.to_str().and_then(|path| path.strip_prefix("s3://")) else {
             return Ok(None);
         };
         let (dir, name) = url.rsplit_once('/').unwrap_or((url, ""));
         if name.is_empty() {
-            return Err(BackupError::Foreign { path: path.to_owned() });
+            return Err(BackupError::NotABackup { path: path.to_owned() });
         }
 
         let files = StoreFiles::from_environment(&parse_location(format!("s3://{dir}").as_ref())?)?;
@@ -132,7 +132,7 @@ impl BackupDir {
             fs_err::File::open(root)?.sync_all()?;
         }
 
-        let temporary = folder.join(format!("{ASIDE}{name}.{}", ulid::Ulid::generate()));
+        let temporary = folder.join(format!("{TEMPORARY_PREFIX}{name}.{}", ulid::Ulid::generate()));
         write_atomically(&folder.join(name), &temporary, 0o600, |file| {
             write(&mut io::BufWriter::new(file))
         })
@@ -146,7 +146,12 @@ impl BackupDir {
 
         for entry in fs_err::read_dir(self.path())? {
             let entry = entry?;
-            if entry.file_name().to_string_lossy().strip_prefix(ASIDE).is_some_and(&is_abandoned) {
+            if entry
+                .file_name()
+                .to_string_lossy()
+                .strip_prefix(TEMPORARY_PREFIX)
+                .is_some_and(&is_abandoned)
+            {
                 fs_err::remove_file(entry.path())?;
             }
         }
@@ -162,7 +167,7 @@ impl BackupDir {
 
 /// Opens the backup at a path or an `s3://` URL.
 pub(crate) fn open_backup(path: &Path) -> Result<(BackupHeader, BackupReader), BackupError> {
-    match BackupDir::of_url(path)? {
+    match BackupDir::split_url(path)? {
         Some((dir, name)) => dir.open(&name),
         None => BackupReader::open(path),
     }
@@ -170,7 +175,7 @@ pub(crate) fn open_backup(path: &Path) -> Result<(BackupHeader, BackupReader), B
 
 /// Returns the size of the backup at a path or an `s3://` URL.
 pub fn backup_size(path: &Path) -> Result<u64, BackupError> {
-    match BackupDir::of_url(path)? {
+    match BackupDir::split_url(path)? {
         Some((dir, name)) => dir.size(&name),
         None => Ok(fs_err::metadata(path).map_err(BackupError::io(path))?.len()),
     }

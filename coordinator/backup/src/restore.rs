@@ -16,7 +16,7 @@ use runyard_consensus::{
     ClusterId, OsDisk, PeerId, RaftConfig, RecoveredPeer, StartError, salvage,
 };
 use runyard_datadir::address_book::PeerAddressBook;
-use runyard_datadir::blob_dir::{parse_location, remember};
+use runyard_datadir::blob_dir::{parse_location, record_location};
 use runyard_datadir::directory;
 use runyard_datadir::error::InitError;
 use runyard_datadir::init::{self, ExternalCa, InitReport, clear_unfinished};
@@ -57,7 +57,7 @@ fn check_owner(dir: &Path) -> Result<(), BackupError> {
         let account = User::from_uid(id).ok().flatten();
         account.map_or_else(|| format!("#{id}"), |user| user.name)
     };
-    Err(BackupError::OtherUser {
+    Err(BackupError::WrongUser {
         dir: dir.to_owned(),
         owner: name(owner),
         user: name(effective_user),
@@ -68,7 +68,7 @@ fn check_owner(dir: &Path) -> Result<(), BackupError> {
 #[derive(Debug, Clone, Copy)]
 pub enum RestoreCa<'a> {
     /// Keep the cluster's CA, decrypting its private key with the encryption key in this file.
-    Sealed(&'a Path),
+    Original(&'a Path),
     /// Use a different CA. Everything that trusts the old CA must join or log in again, unless the
     /// new one has the same key and name.
     New {
@@ -76,7 +76,7 @@ pub enum RestoreCa<'a> {
         /// detected, and project secrets can no longer be decrypted.
         key: Option<&'a Path>,
         /// The CA to use, or `None` to generate one.
-        given: Option<&'a ExternalCa>,
+        external: Option<&'a ExternalCa>,
     },
 }
 
@@ -84,7 +84,7 @@ pub enum RestoreCa<'a> {
 #[derive(Debug)]
 pub struct RestoreReport {
     /// Details of the new data directory, including a new initial admin token.
-    pub made: InitReport,
+    pub init: InitReport,
     pub generation: u64,
     /// Summary of the restored backup.
     pub summary: BackupSummary,
@@ -109,20 +109,20 @@ pub fn restore(
 
     let has_new_ca = matches!(ca_choice, RestoreCa::New { .. });
     let (ca, key) = match ca_choice {
-        RestoreCa::Sealed(key_path) => {
+        RestoreCa::Original(key_path) => {
             let key = read_key(key_path)?;
-            (loaded.open(&key, key_path)?, key)
+            (loaded.authenticate(&key, key_path)?, key)
         }
-        RestoreCa::New { key, given: external_ca } => {
+        RestoreCa::New { key, external: external_ca } => {
             let key = match key {
                 None => EncryptionKey::generate().map_err(|_| InitError::Random)?,
                 Some(key_path) => {
                     let key = read_key(key_path)?;
-                    loaded.open(&key, key_path)?;
+                    loaded.authenticate(&key, key_path)?;
                     key
                 }
             };
-            (init::authority(&summary.group, external_ca)?, key)
+            (init::load_or_create_ca(&summary.group, external_ca)?, key)
         }
     };
 
@@ -142,7 +142,7 @@ pub fn restore(
     init::prepare(dir)?;
     clear_unfinished(dir)?;
     if let Some(blobs) = &blobs {
-        remember(dir, blobs)?;
+        record_location(dir, blobs)?;
     }
 
     let state = encode_state(state);
@@ -155,7 +155,7 @@ pub fn restore(
         Some(&state),
     )?;
     let blobs = blobs.as_ref().map(ToString::to_string);
-    Ok(RestoreReport { made: init_report, generation, summary, blobs })
+    Ok(RestoreReport { init: init_report, generation, summary, blobs })
 }
 
 /// Returns the shared store of the cluster that is restored from the backup at `path`.
@@ -179,13 +179,13 @@ pub struct ClusterRecovery {
     survivor: RecoveredPeer<RaftStateMachine>,
     dir: PathBuf,
     /// What was found in the data directory.
-    pub found: RecoveryReport,
+    pub report: RecoveryReport,
 }
 
 /// Describes a planned or completed recovery of a cluster to a single coordinator.
 #[derive(Debug, Clone)]
 pub struct RecoveryReport {
-    pub group: String,
+    pub cluster_id: String,
     pub peer: String,
     pub generation: u64,
     /// The highest log index that this coordinator knew to be committed by a majority.
@@ -195,7 +195,7 @@ pub struct RecoveryReport {
     /// Timestamp of the last entry. Anything that other coordinators acknowledged after it is lost.
     pub newest_ms: u64,
     /// The coordinators that recovery removes, each with its address if known.
-    pub others: Vec<(String, String)>,
+    pub removed_peers: Vec<(String, String)>,
 }
 
 /// Prepares a recovery by reading the cluster state of the coordinator in `dir`, which must be
@@ -204,7 +204,7 @@ pub struct RecoveryReport {
 /// # Errors
 /// Fails if `dir` has no cluster, the coordinator depends on no other, or the directory is in use,
 /// corrupt or owned by another user.
-pub fn recover(dir: &Path) -> Result<ClusterRecovery, BackupError> {
+pub fn prepare_recovery(dir: &Path) -> Result<ClusterRecovery, BackupError> {
     let (identity, _) = directory::load(dir)?;
     check_owner(dir)?;
     directory::check_writable(dir)?;
@@ -216,8 +216,8 @@ pub fn recover(dir: &Path) -> Result<ClusterRecovery, BackupError> {
         .map_err(|source| directory_error(dir, source))?;
     // The replicated state is not enough to decide this: Raft may still need the vote of a peer
     // that the state marks as removed.
-    if survivor.is_alone {
-        return Err(BackupError::Alone { dir: dir.to_owned() });
+    if survivor.is_sole_voter {
+        return Err(BackupError::SoleMember { dir: dir.to_owned() });
     }
 
     let peers = survivor.machine.state_mut().peers.clone();
@@ -231,18 +231,18 @@ pub fn recover(dir: &Path) -> Result<ClusterRecovery, BackupError> {
     other_peers.remove(&identity.peer);
 
     let report = RecoveryReport {
-        group: identity.group,
+        cluster_id: identity.group,
         peer: format!("{:016x}", identity.peer),
         generation: survivor.identity.generation,
         committed: survivor.commit,
         last_index: survivor.last_index,
         newest_ms: survivor.machine.state_mut().clock.newest.0,
-        others: other_peers
+        removed_peers: other_peers
             .into_iter()
             .map(|(id, address)| (format!("{id:016x}"), address))
             .collect(),
     };
-    Ok(ClusterRecovery { survivor, dir: dir.to_owned(), found: report })
+    Ok(ClusterRecovery { survivor, dir: dir.to_owned(), report })
 }
 
 impl ClusterRecovery {
@@ -251,16 +251,17 @@ impl ClusterRecovery {
     ///
     /// # Errors
     /// Fails on a disk error, in which case nothing has changed.
-    pub fn carry_out(mut self) -> Result<RecoveryReport, BackupError> {
+    pub fn commit(mut self) -> Result<RecoveryReport, BackupError> {
         let peer_id = self.survivor.identity.peer.0;
         self.survivor.machine.state_mut().rebootstrap(Some(peer_id));
 
-        let highest_used = self.found.generation.max(self.survivor.term).max(self.found.last_index);
+        let highest_used =
+            self.report.generation.max(self.survivor.term).max(self.report.last_index);
         let generation = next_generation(highest_used);
         self.survivor
             .rebootstrap(generation)
             .map_err(|source| directory_error(&self.dir, source))?;
-        Ok(RecoveryReport { generation, ..self.found })
+        Ok(RecoveryReport { generation, ..self.report })
     }
 }
 

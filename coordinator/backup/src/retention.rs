@@ -7,7 +7,7 @@ use runyard_blobs::BlobStore;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::StateView;
 use runyard_state::State;
-use runyard_support::instant;
+use runyard_support::format_rfc3339;
 use runyard_types::TimestampMs;
 
 use crate::directory::scheduled_backups;
@@ -28,7 +28,7 @@ fn saved_backups(store: &BlobStore) -> BackupDir {
 
 /// Returns how the names of the copies that expire at `until` start. Names sort by that time.
 fn name_prefix(until: TimestampMs) -> String {
-    format!("{PREFIX}{}", instant(until).replace(['-', ':'], ""))
+    format!("{PREFIX}{}", format_rfc3339(until).replace(['-', ':'], ""))
 }
 
 fn is_expired(name: &str, now: TimestampMs) -> bool {
@@ -36,13 +36,13 @@ fn is_expired(name: &str, now: TimestampMs) -> bool {
 }
 
 /// Stores a backup of `view`, so that its blobs are kept. Returns until when they are.
-pub fn keep_saved(
+pub fn retain_saved_backup(
     store: &BlobStore,
     identity: &ClusterIdentity,
     view: &StateView,
     now: TimestampMs,
 ) -> io::Result<TimestampMs> {
-    store.reach().map_err(io::Error::other)?;
+    store.check_reachable().map_err(io::Error::other)?;
 
     let dir = saved_backups(store);
     let until = TimestampMs(now.0.saturating_add(RETENTION_MS));
@@ -68,7 +68,7 @@ pub fn prune_saved(store: &BlobStore, now: TimestampMs) -> Result<(), BackupErro
 ///
 /// # Errors
 /// Fails if a backup that could be restored may have been left out. Corrupt files are skipped.
-pub fn for_each_kept_state(
+pub fn for_each_retained_state(
     store: &BlobStore,
     mut visit: impl FnMut(&str, &State),
 ) -> Result<(), BackupError> {
@@ -81,22 +81,22 @@ pub fn for_each_kept_state(
     }
 
     // An unmounted store would have looked empty, so check that it is reachable.
-    Ok(store.reach()?)
+    Ok(store.check_reachable()?)
 }
 
 /// Returns `None` if the backup is corrupt or has been pruned.
 fn read_state(dir: &BackupDir, name: &str) -> Result<Option<State>, BackupError> {
-    use BackupError::{Damaged, Foreign};
+    use BackupError::{Damaged, NotABackup};
     let read = || dir.open(name).and_then(LoadedBackup::decode);
     let loaded = match read() {
         // The damage may have happened in transit.
-        Err(Damaged { .. } | Foreign { .. }) => read(),
+        Err(Damaged { .. } | NotABackup { .. }) => read(),
         loaded => loaded,
     };
 
     match loaded {
         Ok(loaded) => Ok(Some(loaded.state)),
-        Err(error @ (Damaged { .. } | Foreign { .. })) => {
+        Err(error @ (Damaged { .. } | NotABackup { .. })) => {
             tracing::warn!(%error, "a corrupt backup keeps no blobs");
             Ok(None)
         }

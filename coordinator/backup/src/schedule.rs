@@ -13,9 +13,9 @@ use runyard_types::TimestampMs;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BackupAction {
     /// Create the backup that was due at this time.
-    Make(TimestampMs),
+    Create(TimestampMs),
     /// Wait this long for the next backup.
-    In(Duration),
+    Wait(Duration),
     Never,
 }
 
@@ -35,9 +35,9 @@ pub fn next_due(
         // If the previous leader's clock was slightly ahead, do not create a second backup. A
         // backup dated far in the future is ignored.
         Some(last_due) if (due..=following).contains(&last_due.0) => {
-            BackupAction::In(Duration::from_millis(following - now.0))
+            BackupAction::Wait(Duration::from_millis(following - now.0))
         }
-        _ => BackupAction::Make(TimestampMs(due)),
+        _ => BackupAction::Create(TimestampMs(due)),
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
     ) -> Vec<(u64, u64)> {
         let mut all = Vec::new();
         for now in (from..to).step_by(step) {
-            if let BackupAction::Make(due) = next_due(schedule, *made, TimestampMs(now)) {
+            if let BackupAction::Create(due) = next_due(schedule, *made, TimestampMs(now)) {
                 *made = Some(due);
                 all.push((now, due.0));
             }
@@ -107,12 +107,12 @@ mod tests {
         let made = Some(at(24));
         assert_eq!(
             next_due(&every(24), made, at(31)),
-            BackupAction::In(Duration::from_secs(17 * 3_600))
+            BackupAction::Wait(Duration::from_secs(17 * 3_600))
         );
-        assert_eq!(next_due(&every(1), made, at(31)), BackupAction::Make(at(31)));
+        assert_eq!(next_due(&every(1), made, at(31)), BackupAction::Create(at(31)));
         assert_eq!(
             next_due(&every(48), made, at(31)),
-            BackupAction::In(Duration::from_secs(17 * 3_600))
+            BackupAction::Wait(Duration::from_secs(17 * 3_600))
         );
         let off = BackupSchedule { every: None, ..every(1) };
         assert_eq!(next_due(&off, None, at(31)), BackupAction::Never);

@@ -29,7 +29,7 @@ const EXAMPLES_MAX: usize = 10;
 /// # Errors
 /// Fails if the file is not a backup or its header is corrupt.
 pub fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
-    match BackupDir::of_url(path)? {
+    match BackupDir::split_url(path)? {
         Some((dir, name)) => dir.inspect(&name),
         None => Ok(BackupReader::open(path)?.0.summary),
     }
@@ -73,7 +73,7 @@ pub fn verify(
 ) -> Result<VerifiedBackup, BackupError> {
     let loaded = LoadedBackup::read(path)?;
     if let Some(key) = key {
-        loaded.open(&read_key(key)?, key)?;
+        loaded.authenticate(&read_key(key)?, key)?;
     }
 
     let blobs = blobs.map(|dir| check_blobs(&loaded.state, dir)).transpose()?;
@@ -107,7 +107,7 @@ impl LoadedBackup {
     ) -> Result<Self, BackupError> {
         let mut bytes = Vec::new();
         let trailer = loop {
-            match reader.next()? {
+            match reader.next_part()? {
                 BackupPart::State(part) => bytes.extend_from_slice(&part),
                 BackupPart::End(trailer) => break trailer,
             }
@@ -123,22 +123,26 @@ impl LoadedBackup {
 
     /// Authenticates the backup with `key` and decrypts the cluster's CA. `key_path` is the key's path,
     /// for error messages.
-    pub(crate) fn open(&self, key: &EncryptionKey, key_path: &Path) -> Result<Ca, BackupError> {
+    pub(crate) fn authenticate(
+        &self,
+        key: &EncryptionKey,
+        key_path: &Path,
+    ) -> Result<Ca, BackupError> {
         let BackupSummary { group: cluster_id, key: required, .. } = &self.header.summary;
-        let wrong_key = || BackupError::OtherKey {
+        let wrong_key = || BackupError::WrongKey {
             path: key_path.to_owned(),
             found: key.id(),
             required: required.clone(),
         };
-        let key = &key.named(required).ok_or_else(wrong_key)?;
+        let key = &key.with_id(required).ok_or_else(wrong_key)?;
 
-        let tampered = || BackupError::Changed { path: self.path.clone() };
+        let tampered = || BackupError::Tampered { path: self.path.clone() };
         if !self.trailer.verify_backup_mac(key) {
             return Err(tampered());
         }
 
         let ciphertext = hex::decode(&self.header.ca_key).map_err(|_| tampered())?;
-        let ca_key = key.open(cluster_id, &ciphertext).ok_or_else(tampered)?;
+        let ca_key = key.decrypt(cluster_id, &ciphertext).ok_or_else(tampered)?;
         Ca::from_pem(&self.header.ca_pem, &ca_key).map_err(|_| tampered())
     }
 }

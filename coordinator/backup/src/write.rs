@@ -20,11 +20,11 @@ pub fn write(
     out: impl io::Write,
 ) -> io::Result<()> {
     let authorities = identity.authorities();
-    let ca = &authorities.shown;
+    let ca = &authorities.current;
     let key = identity
         .encryption_key_for_state(&view.state)
         .map_err(|error| io::Error::other(error_chain(&error)))?;
-    let encrypted_ca_key = key.seal(&identity.id, ca.key_der()).map_err(io::Error::other)?;
+    let encrypted_ca_key = key.encrypt(&identity.id, ca.key_der()).map_err(io::Error::other)?;
 
     let header = BackupHeader {
         summary: summary(store, identity, view, age_ms, key.id()),
@@ -34,11 +34,7 @@ pub fn write(
 
     let mut writer = BackupWriter::begin(out, &header)?;
     let state = reencrypt_state(&key, &identity.id, view.state.without_wrapped_keys());
-    write_state(&state, &mut writer).map_err(|error| match error {
-        // Return the destination's I/O error itself, without the MessagePack wrapper.
-        rmp_serde::encode::Error::InvalidValueWrite(write) => write.into(),
-        other => io::Error::other(other),
-    })?;
+    write_state(&state, &mut writer)?;
     writer.flush()?;
     writer.finish(&key)
 }

@@ -100,18 +100,15 @@ impl<S: StateMachine> Applier<S> {
         match item {
             ApplyItem::Entry { index, term, proposal, body } => {
                 if let EntryPayload::Command(data) = &body {
-                    let cannot_apply = |reason| FatalError::CannotApply {
-                        index,
-                        dir: dir.to_owned(),
-                        why: reason,
-                    };
+                    let cannot_apply =
+                        |reason| FatalError::CannotApply { index, dir: dir.to_owned(), reason };
                     self.machine.admit(index, data).map_err(cannot_apply)?;
                 }
 
                 (self.applied, self.term) = (index, term);
                 self.entries_since_snapshot += 1;
                 match body {
-                    EntryPayload::Nothing => Ok(None),
+                    EntryPayload::NoOp => Ok(None),
                     EntryPayload::Members(members) => {
                         self.members = members;
                         Ok(None)
@@ -126,7 +123,7 @@ impl<S: StateMachine> Applier<S> {
             ApplyItem::Restore(meta) => {
                 let file = dir.join(meta.file_name());
                 let restore_error =
-                    |reason: String| FatalError::Broken(format!("{}: {reason}", file.display()));
+                    |reason: String| FatalError::Internal(format!("{}: {reason}", file.display()));
                 let bytes =
                     snapshot::load(disk, dir, &meta).map_err(|e| restore_error(e.to_string()))?;
                 self.machine.restore(&bytes).map_err(|e| restore_error(e.to_string()))?;

@@ -23,7 +23,7 @@ use crate::{
 #[derive(Debug, Clone)]
 pub struct BootstrapConfig {
     /// The cluster's ID, chosen at random.
-    pub group: ClusterId,
+    pub cluster_id: ClusterId,
     /// ID of the peer being initialized, chosen at random.
     pub peer: PeerId,
     /// 1 for a new cluster, higher for a restored one.
@@ -43,7 +43,7 @@ pub struct BootstrapConfig {
 pub fn init(dir: &Path, disk: &dyn Disk, config: &BootstrapConfig) -> Result<(), StartError> {
     if !config.voters.contains(&config.peer) {
         let reason = format!("peer {} is not one of the initial voters", config.peer);
-        return Err(StartError::Config { name: "voters", why: reason });
+        return Err(StartError::Config { name: "voters", reason });
     }
     create_data_dir(dir, disk, config, None)
 }
@@ -65,7 +65,7 @@ pub fn init_joining(
     if config.voters.is_empty() || config.voters.contains(&config.peer) {
         let reason =
             format!("peer {} cannot join a cluster of which it is an initial voter", config.peer);
-        return Err(StartError::Config { name: "voters", why: reason });
+        return Err(StartError::Config { name: "voters", reason });
     }
     create_data_dir(dir, disk, config, None)
 }
@@ -81,11 +81,11 @@ pub(crate) fn create_data_dir(
     config::check_segment(config.segment_bytes)?;
     if config.peer.0 == 0 {
         let reason = "0 is not a valid peer ID".to_owned();
-        return Err(StartError::Config { name: "peer", why: reason });
+        return Err(StartError::Config { name: "peer", reason });
     }
 
     let io_error =
-        |operation| move |source| StartError::Io { what: operation, path: dir.to_owned(), source };
+        |operation| move |source| StartError::Io { operation, path: dir.to_owned(), source };
     disk.create_dir(dir).map_err(io_error("making"))?;
     let _lock = lock(disk, dir)?;
 
@@ -118,7 +118,7 @@ pub(crate) fn create_data_dir(
             WalItem::Commit(GENESIS_INDEX),
         ]),
     }
-    log::create(disk, dir, config.group, config.peer, config.segment_bytes, &items)
+    log::create(disk, dir, config.cluster_id, config.peer, config.segment_bytes, &items)
 }
 
 /// Saves `state` as a snapshot and returns the WAL items that start `generation`, which is also the
@@ -136,7 +136,7 @@ pub(crate) fn begin_generation(
         ..SnapshotMeta::for_state(generation, generation, members, state)
     };
     snapshot::save(disk, dir, &meta, state).map_err(|source| StartError::Io {
-        what: "saving",
+        operation: "saving",
         path: dir.join(meta.file_name()),
         source,
     })?;
@@ -165,7 +165,8 @@ pub fn discard_unstarted(dir: &Path, disk: &dyn Disk) -> Result<(), StartError> 
     let _lock = lock(disk, dir)?;
     // Check again: the peer may have started before the lock was acquired.
     if is_unstarted() {
-        let io_error = |source| StartError::Io { what: "clearing", path: dir.to_owned(), source };
+        let io_error =
+            |source| StartError::Io { operation: "clearing", path: dir.to_owned(), source };
         for sequence in log::open::sequences(disk, dir)? {
             disk.remove(&dir.join(segment::file_name(sequence))).map_err(io_error)?;
         }
@@ -190,7 +191,7 @@ pub fn identity(dir: &Path, disk: &dyn Disk) -> Result<PeerIdentity, StartError>
             let mut metadata = WalMetadata::default();
             items.iter().for_each(|item| metadata.apply(item));
             return Ok(PeerIdentity {
-                group: header.group,
+                cluster_id: header.cluster_id,
                 peer: header.peer,
                 generation: metadata.generation,
                 incarnation: metadata.incarnation,
@@ -209,7 +210,7 @@ pub(crate) struct LoadedPeer {
     /// The snapshot to restore the state machine from, if any.
     pub(crate) snapshot: Option<(SnapshotMeta, Vec<u8>)>,
     /// Anomalies repaired during startup. They are logged as errors and reported in the status.
-    pub(crate) notes: Vec<String>,
+    pub(crate) repair_notes: Vec<String>,
     pub(crate) lock: Box<dyn DirLock>,
 }
 
@@ -226,7 +227,7 @@ pub(crate) fn load_peer(
     }
 
     let lock = lock(disk.as_ref(), dir)?;
-    let OpenedLog { writer: mut log, recovered, mut notes } =
+    let OpenedLog { writer: mut log, recovered, repair_notes: mut notes } =
         log::open(disk, dir, config.segment_bytes)?;
     check_identity(config, &log)?;
     let metadata = &recovered.metadata;
@@ -242,11 +243,11 @@ pub(crate) fn load_peer(
         .snapshots
         .retain(|meta| selected.as_ref().is_some_and(|(newest, _)| meta.index <= newest.index));
     remove_leftovers(disk.as_ref(), dir, &recovered.metadata.snapshots)
-        .map_err(|source| StartError::Io { what: "tidying", path: dir.clone(), source })?;
+        .map_err(|source| StartError::Io { operation: "tidying", path: dir.clone(), source })?;
     log.ensure_reserve()?;
 
     let identity = PeerIdentity {
-        group: log.group,
+        cluster_id: log.cluster_id,
         peer: log.peer,
         generation: config.generation.unwrap_or(metadata.generation),
         incarnation: metadata.incarnation + 1,
@@ -258,7 +259,7 @@ pub(crate) fn load_peer(
     log.append(&startup_items).map_err(|error| match error {
         AppendError::Fatal(fatal) => StartError::Fatal(fatal),
         AppendError::NoSpace { .. } => StartError::Io {
-            what: "writing the WAL in",
+            operation: "writing the WAL in",
             path: dir.clone(),
             source: io::Error::new(
                 io::ErrorKind::StorageFull,
@@ -271,23 +272,25 @@ pub(crate) fn load_peer(
     for note in &notes {
         tracing::error!(dir = %dir.display(), "{note}");
     }
-    Ok(LoadedPeer { identity, log, initial_state, snapshot: selected, notes, lock })
+    Ok(LoadedPeer { identity, log, initial_state, snapshot: selected, repair_notes: notes, lock })
 }
 
 fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DirLock>, StartError> {
     disk.lock(dir).map_err(|error| match error {
         LockError::Held { pid } => StartError::Locked { dir: dir.to_owned(), pid },
-        LockError::Io(source) => StartError::Io { what: "locking", path: dir.to_owned(), source },
+        LockError::Io(source) => {
+            StartError::Io { operation: "locking", path: dir.to_owned(), source }
+        }
     })
 }
 
 fn check_identity(config: &RaftConfig, log: &WalWriter) -> Result<(), StartError> {
-    if (log.group, log.peer) != (config.group, config.peer) {
+    if (log.cluster_id, log.peer) != (config.cluster_id, config.peer) {
         return Err(StartError::WrongIdentity {
             dir: config.dir.clone(),
-            found_group: log.group,
+            found_cluster: log.cluster_id,
             found_peer: log.peer,
-            group: config.group,
+            cluster_id: config.cluster_id,
             peer: config.peer,
         });
     }
@@ -298,7 +301,7 @@ fn check_identity(config: &RaftConfig, log: &WalWriter) -> Result<(), StartError
             Err(StartError::OldGeneration {
                 dir: config.dir.clone(),
                 found: log.metadata.generation,
-                asked: configured,
+                configured,
             })
         }
         _ => Ok(()),
@@ -328,7 +331,7 @@ fn check_log(dir: &Path, log: &WalWriter, recovered: &RecoveredWal) -> Result<()
             "the WAL ends at entry {last_index}, but the commit index is {}",
             metadata.commit
         );
-        return Err(StartError::LostAcknowledged { file, what: reason });
+        return Err(StartError::LostAcknowledged { file, reason });
     }
     if let Some(meta) = metadata.snapshots.iter().find(|meta| meta.index > metadata.commit) {
         return corrupt(format!(
@@ -348,7 +351,7 @@ fn check_snapshots(
     recovered: &RecoveredWal,
 ) -> Result<(), StartError> {
     let files = snapshot::files(disk, dir).map_err(|source| StartError::Io {
-        what: "listing",
+        operation: "listing",
         path: dir.to_owned(),
         source,
     })?;
@@ -357,7 +360,7 @@ fn check_snapshots(
     match files.into_iter().find(|(_, received, index)| !received && *index > last_index) {
         Some((file, _, index)) => Err(StartError::LostAcknowledged {
             file,
-            what: format!(
+            reason: format!(
                 "the snapshot covers entries up to {index}, but the WAL ends at {last_index}"
             ),
         }),
@@ -383,7 +386,7 @@ fn select_snapshot(
             }
             Ok(_) => (0, "the WAL is missing entries after the snapshot".to_owned()),
             Err(snapshot::SnapshotLoadError::Newer(version)) => {
-                return Err(StartError::NewerFormat { file, found: version, known: 1 });
+                return Err(StartError::NewerFormat { file, found: version, supported: 1 });
             }
             Err(snapshot::SnapshotLoadError::Damaged { offset, reason }) => {
                 (offset, reason.to_owned())
@@ -396,7 +399,7 @@ fn select_snapshot(
              check this disk",
             file.display(),
         ));
-        first_error.get_or_insert(StartError::Corrupt { file, offset, what: reason });
+        first_error.get_or_insert(StartError::Corrupt { file, offset, reason });
     }
 
     match first_error {
@@ -405,7 +408,7 @@ fn select_snapshot(
         Some(error) => Err(error),
         None => Err(StartError::LostAcknowledged {
             file: dir.to_owned(),
-            what: "the WAL is missing its first entries and records no snapshot".into(),
+            reason: "the WAL is missing its first entries and records no snapshot".into(),
         }),
     }
 }

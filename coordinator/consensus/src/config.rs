@@ -42,7 +42,7 @@ pub struct RaftConfig {
     /// The peer's data directory, created by [`init`](crate::init).
     pub dir: PathBuf,
     /// The cluster that the directory must belong to.
-    pub group: ClusterId,
+    pub cluster_id: ClusterId,
     /// The peer that the directory must belong to.
     pub peer: PeerId,
     /// Raises the cluster's generation to this value. `None` leaves it unchanged. A value below the
@@ -83,7 +83,7 @@ impl RaftConfig {
     pub fn new(dir: PathBuf, cluster_id: ClusterId, peer: PeerId) -> Self {
         Self {
             dir,
-            group: cluster_id,
+            cluster_id,
             peer,
             generation: None,
             segment_bytes: 8 << 20,
@@ -107,7 +107,7 @@ impl RaftConfig {
     }
 
     pub(crate) fn check(&self) -> Result<(), StartError> {
-        let invalid = |name, reason: String| Err(StartError::Config { name, why: reason });
+        let invalid = |name, reason: String| Err(StartError::Config { name, reason });
         if self.peer.0 == 0 {
             return invalid("peer", "0 is not a valid peer ID".into());
         }
@@ -150,7 +150,7 @@ pub(crate) fn check_segment(bytes: u64) -> Result<(), StartError> {
     let reason = format!(
         "{bytes} is not a multiple of 4096 between {SEGMENT_BYTES_MIN} and {SEGMENT_BYTES_MAX}"
     );
-    Err(StartError::Config { name: "segment_bytes", why: reason })
+    Err(StartError::Config { name: "segment_bytes", reason })
 }
 
 fn abort(fatal: &FatalError) {
@@ -171,7 +171,7 @@ impl std::fmt::Debug for RaftConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RaftConfig")
             .field("dir", &self.dir)
-            .field("group", &self.group)
+            .field("group", &self.cluster_id)
             .field("peer", &self.peer)
             .finish_non_exhaustive()
     }

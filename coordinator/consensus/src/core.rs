@@ -147,7 +147,7 @@ impl RaftCore {
         let members = Arc::new(initial_state.members.clone());
         let tail = LogTail::new(initial_state);
         let raw = RawNode::new(&raft_config, tail, &logger::to_tracing())
-            .map_err(|error| FatalError::Broken(format!("failed to start Raft: {error}")))?;
+            .map_err(|error| FatalError::Internal(format!("failed to start Raft: {error}")))?;
 
         let mut core = Self {
             raw,
@@ -184,7 +184,7 @@ impl RaftCore {
 
         core.update_election_timeout();
         core.campaign_if_sole_member().map_err(|error| {
-            FatalError::Broken(format!(
+            FatalError::Internal(format!(
                 "failed to become leader of a single-member cluster: {error}"
             ))
         })?;
@@ -231,7 +231,7 @@ impl RaftCore {
 
     /// Returns whether a follower may not know the commit index. If so, the caller should send
     /// [`RaftInput::Tell`] unless new entries go out first.
-    pub fn has_to_tell(&self) -> bool {
+    pub fn needs_commit_notification(&self) -> bool {
         self.commit_notifier.uninformed_followers(&self.raw.raft).next().is_some()
     }
 
@@ -301,7 +301,7 @@ impl RaftCore {
     }
 
     fn is_sole_member(&self) -> bool {
-        self.members.is_only(self.config.peer)
+        self.members.is_sole_member(self.config.peer)
     }
 
     /// Campaigns if this peer is the only member. A peer with unapplied membership changes may not
@@ -358,7 +358,7 @@ impl RaftCore {
     fn handle_input(&mut self, input: RaftInput, out: &mut RaftOutputs) {
         match input {
             RaftInput::Tick => self.tick(out),
-            RaftInput::Tell => self.notify_commit(),
+            RaftInput::NotifyCommit => self.notify_commit(),
             RaftInput::Message(bytes) => self.handle_message(&bytes, out),
             RaftInput::Propose { id, data } => {
                 let limit = self.config.max_entry_bytes;
@@ -366,7 +366,7 @@ impl RaftCore {
                     out.responses.push(RaftResponse::Refused { id, error });
                 }
             }
-            RaftInput::Change { id, change } => {
+            RaftInput::ChangeMembership { id, change } => {
                 let result = self.membership.propose(
                     &mut self.raw,
                     &mut self.proposals,
@@ -420,14 +420,14 @@ impl RaftCore {
                 self.raw.report_snapshot(to.0, status);
             }
             RaftInput::Unreachable(peer) => self.report_unreachable(peer),
-            RaftInput::Gone(peer) => {
+            RaftInput::PeerExited(peer) => {
                 self.report_unreachable(peer);
                 self.elections.stop_waiting_for(&mut self.raw.raft, peer.0);
             }
             RaftInput::Abstain(is_abstaining) => self.is_abstaining = is_abstaining,
-            RaftInput::AllowTwo(allows) => self.membership.allow_two(allows),
-            RaftInput::HandOver => self.begin_leadership_transfer(None),
-            RaftInput::HandOverTo(peer) => self.begin_leadership_transfer(Some(peer.0)),
+            RaftInput::AllowTwoVoters(allows) => self.membership.allow_two_voters(allows),
+            RaftInput::TransferLeadership => self.begin_leadership_transfer(None),
+            RaftInput::TransferLeadershipTo(peer) => self.begin_leadership_transfer(Some(peer.0)),
         }
     }
 }

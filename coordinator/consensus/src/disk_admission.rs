@@ -7,7 +7,7 @@ use crate::log::{ReserveState, WalCapacity, writer::entry_cost};
 
 /// A leader whose oldest pending write is older than this transfers leadership with
 /// `RaftInput::HandOver`.
-pub const SLOW_DISK: Duration = Duration::from_secs(1);
+pub const SLOW_DISK_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// The free-space state of the WAL's disk (RELIABILITY F8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

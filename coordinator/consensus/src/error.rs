@@ -14,12 +14,12 @@ const REMEDY: &str = "Nothing was changed. Keep a copy of the directory, then re
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A setting is invalid.
-    #[error("invalid setting {name}: {why}")]
+    #[error("invalid setting {name}: {reason}")]
     Config {
         /// The name of the `RaftConfig` field.
         name: &'static str,
         /// Why the value is invalid.
-        why: String,
+        reason: String,
     },
     /// The directory is locked by this or another process.
     #[error("data directory {} is in use by process {}; stop that server, or use a different directory", dir.display(), pid.map_or("(unknown)".into(), |p| p.to_string()))]
@@ -46,22 +46,22 @@ pub enum StartError {
         dir: PathBuf,
     },
     /// The directory belongs to a different peer or cluster.
-    #[error("directory {} belongs to peer {found_peer} of cluster {found_group}, not to peer {peer} of cluster \
-         {group}; check the data directory in the configuration", dir.display())]
+    #[error("directory {} belongs to peer {found_peer} of cluster {found_cluster}, not to peer {peer} of cluster \
+         {cluster_id}; check the data directory in the configuration", dir.display())]
     WrongIdentity {
         /// The data directory.
         dir: PathBuf,
         /// The cluster that owns the directory.
-        found_group: ClusterId,
+        found_cluster: ClusterId,
         /// The peer that owns the directory.
         found_peer: PeerId,
         /// The configured cluster.
-        group: ClusterId,
+        cluster_id: ClusterId,
         /// The configured peer.
         peer: PeerId,
     },
     /// The configured generation is lower than the directory's.
-    #[error("directory {} has generation {found}, higher than the configured {asked}, because it has since been \
+    #[error("directory {} has generation {found}, higher than the configured {configured}, because it has since been \
          restored or recovered; use the directory's generation", dir.display())]
     OldGeneration {
         /// The data directory.
@@ -69,28 +69,28 @@ pub enum StartError {
         /// The directory's generation.
         found: u64,
         /// The generation in the configuration.
-        asked: u64,
+        configured: u64,
     },
     /// Stored data is corrupt.
-    #[error("{} is corrupt at byte {offset}: {what}. {REMEDY}", file.display())]
+    #[error("{} is corrupt at byte {offset}: {reason}. {REMEDY}", file.display())]
     Corrupt {
         /// The corrupt file.
         file: PathBuf,
         /// Byte offset of the corruption.
         offset: u64,
         /// A description of the corruption.
-        what: String,
+        reason: String,
     },
     /// The files are inconsistent in a way that shows that acknowledged entries were lost.
-    #[error("{} shows that acknowledged entries were lost: {what}. {REMEDY}", file.display())]
+    #[error("{} shows that acknowledged entries were lost: {reason}. {REMEDY}", file.display())]
     LostAcknowledged {
         /// The file that refers to entries missing from the WAL.
         file: PathBuf,
         /// A description of the inconsistency.
-        what: String,
+        reason: String,
     },
     /// The file was written by a newer version.
-    #[error("{} has format {found}, but this version supports only formats up to {known}; start the version \
+    #[error("{} has format {found}, but this version supports only formats up to {supported}; start the version \
          that wrote it, or a newer one", file.display())]
     NewerFormat {
         /// The unsupported file.
@@ -98,7 +98,7 @@ pub enum StartError {
         /// The file's format version.
         found: u32,
         /// The highest format version that this binary supports.
-        known: u32,
+        supported: u32,
     },
     /// The state machine rejected a snapshot whose checksum is valid.
     #[error("failed to restore snapshot {}", file.display())]
@@ -110,10 +110,10 @@ pub enum StartError {
         source: RestoreError,
     },
     /// An I/O operation failed.
-    #[error("{what} {} failed", path.display())]
+    #[error("{operation} {} failed", path.display())]
     Io {
         /// The operation, as a verb.
-        what: &'static str,
+        operation: &'static str,
         /// The path operated on.
         path: PathBuf,
         /// The underlying I/O error.
@@ -127,7 +127,7 @@ pub enum StartError {
 
 impl StartError {
     pub(crate) fn corrupt(file: &Path, offset: usize, reason: impl Into<String>) -> Self {
-        Self::Corrupt { file: file.to_owned(), offset: offset as u64, what: reason.into() }
+        Self::Corrupt { file: file.to_owned(), offset: offset as u64, reason: reason.into() }
     }
 }
 
@@ -147,10 +147,10 @@ pub struct CannotApply(pub String);
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
     /// A write or sync failed.
-    #[error("{what} {} failed; the server is stopping immediately, because a retry could falsely report success", path.display())]
+    #[error("{operation} {} failed; the server is stopping immediately, because a retry could falsely report success", path.display())]
     Disk {
         /// The operation, as a verb.
-        what: &'static str,
+        operation: &'static str,
         /// The path operated on.
         path: PathBuf,
         /// The underlying I/O error.
@@ -159,23 +159,23 @@ pub enum FatalError {
     },
     /// An internal invariant was violated.
     #[error("{0}")]
-    Broken(String),
+    Internal(String),
     /// This binary does not understand a committed entry. All earlier entries are applied and the
     /// data on disk is intact, so a version that understands the entry can resume from there.
-    #[error("cannot apply entry {index} of the log in {}: {why}. No data was lost or changed", dir.display())]
+    #[error("cannot apply entry {index} of the log in {}: {reason}. No data was lost or changed", dir.display())]
     CannotApply {
         /// The entry's index.
         index: u64,
         /// The WAL's directory.
         dir: PathBuf,
         /// The state machine's error.
-        why: CannotApply,
+        reason: CannotApply,
     },
 }
 
 impl FatalError {
     pub(crate) fn new(operation: &'static str, path: &Path, source: io::Error) -> Self {
-        Self::Disk { what: operation, path: path.to_owned(), source }
+        Self::Disk { operation, path: path.to_owned(), source }
     }
 }
 
@@ -206,10 +206,10 @@ pub enum ProposeError {
     )]
     DiskFull,
     /// The membership change is invalid and had no effect.
-    #[error("cannot change the cluster's membership: {why}")]
+    #[error("cannot change the cluster's membership: {reason}")]
     Membership {
         /// Why the change is invalid.
-        why: &'static str,
+        reason: &'static str,
     },
     /// Leadership was lost before the outcome was known, so the proposal may still be committed.
     /// Retry with the same idempotency key.

@@ -27,7 +27,7 @@ impl fmt::Display for PeerId {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
     /// The cluster's ID.
-    pub group: ClusterId,
+    pub cluster_id: ClusterId,
     /// The peer's ID.
     pub peer: PeerId,
     /// Raised by every restore or recovery of the cluster. Agents reject coordinators of a lower

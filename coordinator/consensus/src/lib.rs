@@ -36,7 +36,7 @@ pub use core::{
     RaftInput, RaftOutputs, RaftResponse, RaftRole,
 };
 pub use disk::{DirLock, Disk, DiskFile, LockError, OsDisk};
-pub use disk_admission::{DiskState, SLOW_DISK};
+pub use disk_admission::{DiskState, SLOW_DISK_THRESHOLD};
 pub use error::{CannotApply, FatalError, ProposeError, ReadError, RestoreError, StartError};
 pub use ids::{ClusterId, PeerId, PeerIdentity};
 pub use lockstep::{LockstepPeer, StepEffects};

@@ -34,7 +34,7 @@ pub struct LockstepPeer<S> {
     held_writes: Vec<LogWrite>,
     /// Whether to simulate a slow disk, on which writes wait for [`LockstepPeer::write`].
     is_disk_slow: bool,
-    notes: Vec<String>,
+    repair_notes: Vec<String>,
     _lock: Box<dyn DirLock>,
 }
 
@@ -78,7 +78,7 @@ impl<S: StateMachine> LockstepPeer<S> {
         disk: Arc<dyn Disk>,
         mut machine: S,
     ) -> Result<Self, StartError> {
-        let LoadedPeer { identity, log, initial_state, snapshot, notes, lock } =
+        let LoadedPeer { identity, log, initial_state, snapshot, repair_notes: notes, lock } =
             bootstrap::load_peer(&config, &disk)?;
         if let Some((meta, bytes)) = snapshot {
             machine.restore(&bytes).map_err(|source| StartError::Restore {
@@ -98,7 +98,7 @@ impl<S: StateMachine> LockstepPeer<S> {
             applier,
             held_writes: Vec::new(),
             is_disk_slow: false,
-            notes,
+            repair_notes: notes,
             _lock: lock,
         })
     }
@@ -126,14 +126,14 @@ impl<S: StateMachine> LockstepPeer<S> {
 
     /// Turns the slow-disk simulation on or off. While it is on, the peer keeps running but its
     /// writes wait for [`write`](Self::write).
-    pub fn set_slow(&mut self, is_disk_slow: bool) {
+    pub fn set_slow_disk(&mut self, is_disk_slow: bool) {
         self.is_disk_slow = is_disk_slow;
     }
 
     /// Returns whether a follower may not know the commit index. If so, send [`RaftInput::Tell`]
     /// unless another message informs it first.
-    pub fn has_to_tell(&self) -> bool {
-        self.core.has_to_tell()
+    pub fn needs_commit_notification(&self) -> bool {
+        self.core.needs_commit_notification()
     }
 
     /// Returns whether any writes are pending.
@@ -213,8 +213,8 @@ impl<S: StateMachine> LockstepPeer<S> {
     }
 
     /// Returns the anomalies that were repaired at startup.
-    pub fn notes(&self) -> &[String] {
-        &self.notes
+    pub fn repair_notes(&self) -> &[String] {
+        &self.repair_notes
     }
 
     /// Returns the disk's free-space state.

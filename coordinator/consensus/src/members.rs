@@ -35,7 +35,7 @@ impl Members {
     }
 
     /// Returns whether `peer` is the only member.
-    pub fn is_only(&self, peer: PeerId) -> bool {
+    pub fn is_sole_member(&self, peer: PeerId) -> bool {
         self.voters == [peer.0] && self.learners.is_empty() && self.voters_outgoing.is_empty()
     }
 
@@ -46,7 +46,7 @@ impl Members {
 
     /// Returns the voters that determine the quorum. During joint consensus these are the outgoing
     /// voters, because the change cannot complete without a majority of them.
-    pub fn deciding(&self) -> &[u64] {
+    pub fn quorum_voters(&self) -> &[u64] {
         if self.is_joint_consensus() { &self.voters_outgoing } else { &self.voters }
     }
 
@@ -76,7 +76,7 @@ impl Members {
     }
 
     /// Returns whether `peer` is a member, either voter or learner.
-    pub fn has(&self, peer: PeerId) -> bool {
+    pub fn contains(&self, peer: PeerId) -> bool {
         [&self.voters, &self.learners, &self.voters_outgoing]
             .iter()
             .any(|list| list.contains(&peer.0))

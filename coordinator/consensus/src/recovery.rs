@@ -39,7 +39,7 @@ pub fn init_from_snapshot(
         let reason =
             "a cluster restored from a snapshot must start with this peer as its only voter"
                 .to_owned();
-        return Err(StartError::Config { name: "voters", why: reason });
+        return Err(StartError::Config { name: "voters", reason });
     }
     bootstrap::create_data_dir(dir, disk, config, Some(state))
 }
@@ -60,7 +60,7 @@ pub struct RecoveredPeer<S> {
     pub members: Members,
     /// Whether the peer would become leader on its own if started. The state machine may show it as
     /// the only member before Raft does.
-    pub is_alone: bool,
+    pub is_sole_voter: bool,
     /// The state machine, including entries that were locally durable but not known to be
     /// committed. Their proposers either received an acknowledgement or do not know the outcome.
     pub machine: S,
@@ -105,7 +105,7 @@ pub fn salvage<S: StateMachine>(
         if entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty() {
             let index = entry.index;
             let dir = config.dir.clone();
-            let cannot_apply = |reason| FatalError::CannotApply { index, dir, why: reason };
+            let cannot_apply = |reason| FatalError::CannotApply { index, dir, reason };
             machine.admit(index, &entry.data).map_err(cannot_apply)?;
             machine.apply(index, &entry.data);
         }
@@ -117,7 +117,7 @@ pub fn salvage<S: StateMachine>(
         commit: initial_state.commit,
         last_index,
         members,
-        is_alone,
+        is_sole_voter: is_alone,
         machine,
         config,
         disk,
@@ -153,7 +153,7 @@ impl<S: StateMachine> RecoveredPeer<S> {
             let reason = format!(
                 "{generation} must exceed {highest_known}, the cluster's highest known generation, term or index"
             );
-            return Err(StartError::Config { name: "generation", why: reason });
+            return Err(StartError::Config { name: "generation", reason });
         }
 
         let members = Members::with_only_voters(vec![self.identity.peer.0]);
@@ -168,7 +168,7 @@ impl<S: StateMachine> RecoveredPeer<S> {
         self.log.append(&items).map_err(|error| match error {
             AppendError::Fatal(fatal) => StartError::Fatal(fatal),
             AppendError::NoSpace { .. } => StartError::Io {
-                what: "writing the WAL in",
+                operation: "writing the WAL in",
                 path: self.config.dir.clone(),
                 source: std::io::ErrorKind::StorageFull.into(),
             },

@@ -155,7 +155,7 @@ impl SnapshotDownload {
     /// # Errors
     ///
     /// Fails on an I/O error. The download then starts from the beginning.
-    pub fn take_up(&mut self) -> io::Result<()> {
+    pub fn resume(&mut self) -> io::Result<()> {
         let disk = self.disk.as_ref();
         let partial_path = self.temp_path();
         for path in snapshot::partial_downloads(disk, &self.dir)?
@@ -193,18 +193,18 @@ impl SnapshotDownload {
     }
 
     /// Returns the metadata of the snapshot to download.
-    pub fn mark(&self) -> &SnapshotMeta {
+    pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
     /// Returns the number of bytes received, which is the offset at which an interrupted transfer
     /// resumes.
-    pub fn arrived(&self) -> u64 {
+    pub fn received_bytes(&self) -> u64 {
         self.received_bytes
     }
 
     /// Returns whether all bytes have been received.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.received_bytes >= self.meta.bytes
     }
 
@@ -251,7 +251,7 @@ impl SnapshotDownload {
     pub fn finish(mut self) -> Result<(), DownloadError> {
         let index = self.meta.index;
         self.discard_on_drop = true;
-        if !self.is_whole() || *self.hasher.finalize().as_bytes() != self.meta.digest {
+        if !self.is_complete() || *self.hasher.finalize().as_bytes() != self.meta.digest {
             return Err(DownloadError::Damaged { index });
         }
 
@@ -321,14 +321,14 @@ mod tests {
         let to = PathBuf::from("/other");
         disk.create_dir(&to).expect("a directory");
         let (mut incoming, told) = download(&disk, &to, &meta);
-        while !incoming.is_whole() {
+        while !incoming.is_complete() {
             // Reopen the file for each chunk, as if the connection had been lost.
-            let file = SnapshotFile::open(&disk, &dir, incoming.mark()).expect("it is there");
-            let piece = file.read(incoming.arrived(), 3_000).expect("read");
+            let file = SnapshotFile::open(&disk, &dir, incoming.meta()).expect("it is there");
+            let piece = file.read(incoming.received_bytes(), 3_000).expect("read");
             assert!(!piece.is_empty());
             incoming.write(&piece).expect("written");
         }
-        let received = incoming.mark().clone();
+        let received = incoming.meta().clone();
         incoming.finish().expect("whole");
         assert_eq!(*told.lock().expect("no panic"), ["SnapshotReceived { index: 40 }"]);
         assert_eq!(snapshot::load(&disk, &to, &received).expect("it loads"), bytes);
@@ -344,7 +344,7 @@ mod tests {
         let older = SnapshotMeta { index: 30, ..meta.clone() };
         for (meta, count) in [(&older, 500), (&meta, 6_000)] {
             let (mut incoming, told) = download(&disk, &dir, meta);
-            incoming.take_up().expect("the disk works");
+            incoming.resume().expect("the disk works");
             incoming.write(&bytes[..count]).expect("written");
             drop(incoming);
             assert_eq!(told.lock().expect("no panic").len(), 1, "it is lost");
@@ -356,10 +356,10 @@ mod tests {
         rotten.flip(&part, 5_000, 1).expect("it is that long");
         for (disk, is_whole) in [(disk, true), (rotten, false)] {
             let (mut incoming, _) = download(&disk, &dir, &meta);
-            incoming.take_up().expect("the disk works");
-            assert_eq!(incoming.arrived(), 6_000);
+            incoming.resume().expect("the disk works");
+            assert_eq!(incoming.received_bytes(), 6_000);
             incoming.write(&bytes[6_000..]).expect("written");
-            let received = incoming.mark().clone();
+            let received = incoming.meta().clone();
             assert_eq!(incoming.finish().is_ok(), is_whole);
             assert_eq!(snapshot::load(&disk, &dir, &received).is_ok(), is_whole);
             assert_eq!(disk.files().len(), usize::from(is_whole), "the next one begins anew");

@@ -41,12 +41,12 @@ impl PeerAddressBook {
         self.addresses().get(&peer).cloned()
     }
 
-    pub fn all(&self) -> BTreeMap<u64, String> {
+    pub fn entries(&self) -> BTreeMap<u64, String> {
         self.addresses().clone()
     }
 
     /// Records the address that a peer announced.
-    pub fn note(&self, peer: u64, address: &str) {
+    pub fn record_address(&self, peer: u64, address: &str) {
         if !address.is_empty()
             && self.addresses().insert(peer, address.to_owned()).as_deref() != Some(address)
         {
@@ -56,7 +56,7 @@ impl PeerAddressBook {
 
     /// Updates the book from the peers in the replicated state. A removed peer's address is
     /// retained while the peer is still a Raft member, because only this book still has it.
-    pub fn take<'a>(
+    pub fn update_from_peers<'a>(
         &self,
         peers: impl Iterator<Item = (&'a u64, &'a Peer)>,
         is_member: impl Fn(u64) -> bool,
@@ -81,7 +81,7 @@ impl PeerAddressBook {
     }
 
     fn save(&self) {
-        if let Err(error) = write(&self.path, &self.all()) {
+        if let Err(error) = write(&self.path, &self.entries()) {
             tracing::warn!(path = %self.path.display(), %error, "failed to save peer address book");
         }
     }
@@ -105,21 +105,21 @@ mod tests {
     fn peer_addresses_survive_restart_and_follow_replicated_state() {
         let dir = tempfile::tempdir().expect("a folder");
         let book = PeerAddressBook::open(dir.path());
-        book.note(1, "a:1");
-        book.note(2, "b:1");
-        book.note(2, "");
+        book.record_address(1, "a:1");
+        book.record_address(2, "b:1");
+        book.record_address(2, "");
         let here = Peer { address: "b:2".into(), ..Peer::default() };
         let gone = Peer { removed: true, ..Peer::default() };
         let peers = [(&1, &gone), (&2, &here), (&3, &Peer::default())];
-        book.take(peers.into_iter(), |id| id == 1);
+        book.update_from_peers(peers.into_iter(), |id| id == 1);
         assert_eq!(book.address(1).as_deref(), Some("a:1"), "its vote is needed still");
-        book.take(peers.into_iter(), |_| false);
+        book.update_from_peers(peers.into_iter(), |_| false);
         let again = PeerAddressBook::open(dir.path());
-        assert_eq!(again.all(), BTreeMap::from([(2, "b:2".to_owned())]));
+        assert_eq!(again.entries(), BTreeMap::from([(2, "b:2".to_owned())]));
         assert_eq!((again.address(1), again.address(2)), (None, Some("b:2".into())));
         fs_err::write(path(dir.path()), "{").expect("written");
         assert!(
-            PeerAddressBook::open(dir.path()).all().is_empty(),
+            PeerAddressBook::open(dir.path()).entries().is_empty(),
             "damage is no reason not to start"
         );
     }

@@ -42,7 +42,7 @@ pub fn parse_location(argument: &Path) -> Result<BlobLocation, StoreError> {
 
 /// Returns the shared blob store that the coordinator in `data_dir` uses or is about to use. `None`
 /// means that it stores blobs in its own data directory.
-pub fn remembered(data_dir: &Path) -> Result<Option<BlobLocation>, InitError> {
+pub fn recorded_location(data_dir: &Path) -> Result<Option<BlobLocation>, InitError> {
     let damaged = |error| InitError::Damaged { path: path(data_dir), reason: error_chain(&error) };
     read(path(data_dir))?.map(|setting| parse_location(&setting.dir).map_err(damaged)).transpose()
 }
@@ -51,11 +51,11 @@ pub fn remembered(data_dir: &Path) -> Result<Option<BlobLocation>, InitError> {
 ///
 /// A coordinator restarts with its old flags after a move, so a location that the blobs have left
 /// is ignored, unless they have been copied back there. Blocks.
-pub fn choose(
+pub fn startup_location(
     data_dir: &Path,
     flag: Option<BlobLocation>,
 ) -> Result<Option<BlobLocation>, InitError> {
-    let Some(flag) = flag else { return remembered(data_dir) };
+    let Some(flag) = flag else { return recorded_location(data_dir) };
     let moved_from = read(path(data_dir))?.unwrap_or_default().moved_from;
 
     let departure = moved_from.iter().rfind(|(location, _)| *location == flag.to_string());
@@ -63,7 +63,7 @@ pub fn choose(
         || StoreFiles::from_environment(&flag).and_then(|files| move_number(&files));
     if departure.is_some_and(|(_, number)| stored_move_number().unwrap_or(0) < *number) {
         tracing::warn!(%flag, "ignoring --blobs, because the blobs have been moved; remove the flag");
-        return remembered(data_dir);
+        return recorded_location(data_dir);
     }
     Ok(Some(flag))
 }
@@ -79,12 +79,12 @@ fn read(path: PathBuf) -> Result<Option<BlobDirSetting>, InitError> {
 
 /// Durably records the blob store's location. Needs no free disk space if it is already recorded or
 /// was [prepared](prepare).
-pub fn remember(data_dir: &Path, location: &BlobLocation) -> Result<(), InitError> {
+pub fn record_location(data_dir: &Path, location: &BlobLocation) -> Result<(), InitError> {
     commit(data_dir, &setting_with_location(data_dir, location))
 }
 
 /// Durably records that move `number` has taken the blobs from one shared store to another.
-pub fn remember_move(
+pub fn record_move(
     data_dir: &Path,
     from: &BlobLocation,
     to: &BlobLocation,
@@ -137,12 +137,12 @@ fn file_has_setting(path: &Path, setting: &BlobDirSetting) -> bool {
 
 /// Removes the blob directory setting, after an interrupted attempt to join a cluster or when blobs
 /// are to stay in the data directory.
-pub fn forget(data_dir: &Path) -> Result<(), InitError> {
-    directory::forget(&path(data_dir))
+pub fn remove_setting(data_dir: &Path) -> Result<(), InitError> {
+    directory::remove_if_present(&path(data_dir))
 }
 
 /// Returns whether two locations are the same.
-pub fn is_same(a: &BlobLocation, b: &BlobLocation) -> bool {
+pub fn is_same_location(a: &BlobLocation, b: &BlobLocation) -> bool {
     let (Some(a), Some(b)) = (a.folder(), b.folder()) else { return a == b };
     let resolve = |path: &Path| fs_err::canonicalize(path).or_else(|_| std::path::absolute(path));
     matches!((resolve(a), resolve(b)), (Ok(a), Ok(b)) if a == b)
@@ -172,10 +172,10 @@ mod tests {
         // A directory at the temporary file's path makes every write fail.
         fs_err::create_dir(home.join("blobs.tmp")).expect("made");
         for _ in 0..2 {
-            remember(home, dir).expect("nothing is written");
-            assert_eq!(remembered(home).expect("read").as_ref(), Some(dir));
+            record_location(home, dir).expect("nothing is written");
+            assert_eq!(recorded_location(home).expect("read").as_ref(), Some(dir));
         }
-        remember(home, &location("/other")).expect_err("that is new");
+        record_location(home, &location("/other")).expect_err("that is new");
     }
 
     fn location(text: impl AsRef<Path>) -> BlobLocation {
@@ -187,11 +187,12 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let (home, dir) = (folder.path(), folder.path().join("old"));
         let (old, new) = (location(&dir), location("s3://bucket/new"));
-        let chosen = |flag: &BlobLocation| choose(home, Some(flag.clone())).expect("read");
-        remember(home, &old).expect("written");
+        let chosen =
+            |flag: &BlobLocation| startup_location(home, Some(flag.clone())).expect("read");
+        record_location(home, &old).expect("written");
         let legacy = format!("{{\"dir\":\"{old}\"}}\n");
         assert_eq!(fs_err::read_to_string(path(home)).expect("read"), legacy);
-        remember_move(home, &old, &new, 1).expect("written");
+        record_move(home, &old, &new, 1).expect("written");
         assert_eq!(chosen(&old), Some(new));
         assert_eq!(chosen(&location("/other")), Some(location("/other")));
         StoreFiles::folder(&dir).put("move", "1\n").expect("written");

@@ -81,16 +81,16 @@ pub fn load_ca_bundle(dir: &Path) -> Result<Option<CaBundle>, InitError> {
 
 /// Persists the encryption key for the next start, replacing the previous key file.
 pub fn save_encryption_key(dir: &Path, key: &EncryptionKey) -> Result<(), InitError> {
-    write(&encryption_key_path(dir), &format!("{}\n", key.expose()))
+    write_secret_file(&encryption_key_path(dir), &format!("{}\n", key.expose()))
 }
 
 /// Persists the CA bundle for the next start.
 pub fn save_ca_bundle(dir: &Path, bundle: &CaBundle) -> Result<(), InitError> {
-    write(&ca_bundle_path(dir), &hex::encode(encode(bundle)))
+    write_secret_file(&ca_bundle_path(dir), &hex::encode(encode(bundle)))
 }
 
 /// Removes a file, if present, that an interrupted operation may have left.
-pub(crate) fn forget(path: &Path) -> Result<(), InitError> {
+pub(crate) fn remove_if_present(path: &Path) -> Result<(), InitError> {
     match fs_err::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(InitError::io(path)(error))
@@ -104,7 +104,7 @@ pub fn cluster_id_number(cluster_id: &str) -> u128 {
     ulid::Ulid::from_string(cluster_id).map_or(0, |cluster_id| cluster_id.0)
 }
 
-pub(crate) fn write(path: &Path, text: &str) -> Result<(), InitError> {
+pub(crate) fn write_secret_file(path: &Path, text: &str) -> Result<(), InitError> {
     runyard_transport::write_secret(path, text)
         .map_err(|source| InitError::Secret { path: path.to_owned(), source })
 }
@@ -160,7 +160,7 @@ pub fn load(dir: &Path) -> Result<(ServerIdentity, Ca), InitError> {
 
 /// Loads the key that encrypts backups. A data directory that predates the key file gets a key
 /// derived from the CA's key, so that all coordinators of the cluster get the same one.
-pub fn sealing_key(dir: &Path, ca: &Ca) -> Result<EncryptionKey, InitError> {
+pub fn load_encryption_key(dir: &Path, ca: &Ca) -> Result<EncryptionKey, InitError> {
     let path = encryption_key_path(dir);
     if !path.try_exists().map_err(InitError::io(&path))? {
         let key = EncryptionKey::derive_legacy_key(ca.key_der());

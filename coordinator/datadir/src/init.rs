@@ -12,15 +12,16 @@ use runyard_types::Digest;
 
 use crate::blob_dir;
 use crate::directory::{
-    self, FORMAT, ServerIdentity, ca_bundle_path, cluster_id_number, encryption_key_path, forget,
-    identity_path, key_path, raft_dir, save_ca_bundle, save_encryption_key, write,
+    self, FORMAT, ServerIdentity, ca_bundle_path, cluster_id_number, encryption_key_path,
+    identity_path, key_path, raft_dir, remove_if_present, save_ca_bundle, save_encryption_key,
+    write_secret_file,
 };
 use crate::error::InitError;
 
 /// Removes what an interrupted initialization left in a directory that has no cluster yet.
 pub fn clear_unfinished(dir: &Path) -> Result<(), InitError> {
     check_no_existing_cluster(dir)?;
-    blob_dir::forget(dir)?;
+    blob_dir::remove_setting(dir)?;
     discard_unstarted(&directory::raft_dir(dir), &OsDisk)
         .map_err(|source| InitError::Log { dir: dir.to_owned(), source })
 }
@@ -31,7 +32,7 @@ const SEGMENT_BYTES: u64 = 8 << 20;
 /// The result of `server init`.
 #[derive(Debug)]
 pub struct InitReport {
-    pub group: String,
+    pub cluster_id: String,
     /// The initial admin token. Its only plaintext copy on disk is `admin_file`.
     pub token: String,
     pub ca_pem: String,
@@ -44,7 +45,7 @@ pub struct InitReport {
 
 /// The initial contents of a coordinator's data directory.
 pub struct PeerBootstrap<'a> {
-    pub group: &'a str,
+    pub cluster_id: &'a str,
     pub peer: u64,
     pub generation: u64,
     /// The cluster's initial Raft voters. They include this peer only if it is the sole member.
@@ -66,7 +67,7 @@ pub struct PeerBootstrap<'a> {
 impl std::fmt::Debug for PeerBootstrap<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("PeerBootstrap")
-            .field("group", &self.group)
+            .field("group", &self.cluster_id)
             .field("peer", &self.peer)
             .finish_non_exhaustive()
     }
@@ -108,15 +109,17 @@ impl ExternalCa {
             .map_err(InitError::io(&self.certificates))?;
         let key = runyard_transport::read_secret(&self.key)
             .map_err(|source| InitError::Secret { path: self.key.clone(), source })?;
-        Ca::given(&certificates, &key, SystemTime::now()).map_err(|source| InitError::Authority {
-            path: self.certificates.clone(),
-            source: Box::new(source),
+        Ca::from_external_pem(&certificates, &key, SystemTime::now()).map_err(|source| {
+            InitError::Authority { path: self.certificates.clone(), source: Box::new(source) }
         })
     }
 }
 
 /// Returns the CA for a new cluster: loads `external_ca`, or generates a CA if it is `None`.
-pub fn authority(cluster_id: &str, external_ca: Option<&ExternalCa>) -> Result<Ca, InitError> {
+pub fn load_or_create_ca(
+    cluster_id: &str,
+    external_ca: Option<&ExternalCa>,
+) -> Result<Ca, InitError> {
     match external_ca {
         Some(external_ca) => external_ca.read(),
         None => Ok(Ca::create(cluster_id, SystemTime::now())?),
@@ -139,7 +142,7 @@ pub fn init_cluster_with_ca(
 ) -> Result<InitReport, InitError> {
     check_no_existing_cluster(dir)?;
     let cluster_id = ulid::Ulid::generate().to_string();
-    let ca = authority(&cluster_id, external_ca)?;
+    let ca = load_or_create_ca(&cluster_id, external_ca)?;
 
     prepare(dir)?;
     clear_unfinished(dir)?;
@@ -160,13 +163,13 @@ pub fn bootstrap_first_coordinator(
     let peer = generate_peer_id();
     let token = UserToken::generate();
     let admin_file = dir.join("admin.token");
-    write(&admin_file, &token.expose())?;
+    write_secret_file(&admin_file, &token.expose())?;
 
     let ca_pem = ca.to_pem();
-    found(
+    bootstrap_peer(
         dir,
         &PeerBootstrap {
-            group: cluster_id,
+            cluster_id,
             peer,
             generation,
             founders: &[peer],
@@ -180,7 +183,7 @@ pub fn bootstrap_first_coordinator(
     )?;
 
     Ok(InitReport {
-        group: cluster_id.to_owned(),
+        cluster_id: cluster_id.to_owned(),
         token: token.expose(),
         ca_pem,
         pin: ca.pin().to_string(),
@@ -191,9 +194,9 @@ pub fn bootstrap_first_coordinator(
 
 /// Writes a coordinator's Raft log, keys and identity file. The identity file is written last,
 /// because a directory without it counts as uninitialized.
-pub fn found(dir: &Path, bootstrap: &PeerBootstrap<'_>) -> Result<(), InitError> {
+pub fn bootstrap_peer(dir: &Path, bootstrap: &PeerBootstrap<'_>) -> Result<(), InitError> {
     let config = BootstrapConfig {
-        group: ClusterId(cluster_id_number(bootstrap.group)),
+        cluster_id: ClusterId(cluster_id_number(bootstrap.cluster_id)),
         peer: PeerId(bootstrap.peer),
         generation: bootstrap.generation,
         voters: bootstrap.founders.iter().copied().map(PeerId).collect(),
@@ -208,16 +211,16 @@ pub fn found(dir: &Path, bootstrap: &PeerBootstrap<'_>) -> Result<(), InitError>
     };
     result.map_err(|source| InitError::Log { dir: dir.to_owned(), source })?;
 
-    write(&key_path(dir), &hex::encode(bootstrap.ca_key))?;
+    write_secret_file(&key_path(dir), &hex::encode(bootstrap.ca_key))?;
     save_encryption_key(dir, bootstrap.sealing_key)?;
     match bootstrap.authorities {
         Some(bundle) => save_ca_bundle(dir, bundle)?,
-        None => forget(&ca_bundle_path(dir))?,
+        None => remove_if_present(&ca_bundle_path(dir))?,
     }
 
     let identity = ServerIdentity {
         format: FORMAT,
-        group: bootstrap.group.to_owned(),
+        group: bootstrap.cluster_id.to_owned(),
         peer: bootstrap.peer,
         founders: bootstrap.founders.to_vec(),
         ca_pem: bootstrap.ca_pem.clone(),
@@ -227,7 +230,7 @@ pub fn found(dir: &Path, bootstrap: &PeerBootstrap<'_>) -> Result<(), InitError>
         path: identity_path(dir),
         reason: error.to_string(),
     })?;
-    write(&identity_path(dir), &text)
+    write_secret_file(&identity_path(dir), &text)
 }
 
 fn set_private(dir: &Path) -> Result<(), InitError> {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use runyard_blobs::StoreError;
 use runyard_blobs::store::{BlobLocation, StoreCopy, StoreFiles};
 
-use crate::blob_dir::{is_same, remember, remembered};
+use crate::blob_dir::{is_same_location, record_location, recorded_location};
 use crate::directory::store_dir;
 use crate::error::InitError;
 use crate::store_marker::{
@@ -24,9 +24,9 @@ pub enum SharedBlobDirError {
         source: Box<StoreError>,
     },
     #[error(transparent)]
-    Place(#[from] InitError),
+    DataDir(#[from] InitError),
     #[error("{dir} contains the blobs of cluster {}, not of cluster {cluster_id}", owner.escape_debug())]
-    OtherGroup { dir: String, owner: String, cluster_id: String },
+    OtherCluster { dir: String, owner: String, cluster_id: String },
     #[error(
         "{dir} already holds other data, such as `{}`; specify an unused prefix, such as {dir}/runyard",
         entry.escape_debug()
@@ -48,7 +48,7 @@ pub enum SharedBlobDirError {
         "this coordinator stores its blobs in {local}, but {dir} also contains blobs, which are older or belong \
          to another coordinator; specify an empty location, or move the unneeded blobs away"
     )]
-    Twice { local: String, dir: String },
+    BlobsInBoth { local: String, dir: String },
     #[error(
         "blobs were being copied to {dir}, but the copy was not completed: start with the location that they \
          came from, put them back in {} or, if none are missing, remove {dir}/{INCOMING_DIR}", local.display()
@@ -131,10 +131,10 @@ fn check_unused(files: &StoreFiles) -> Result<(), SharedBlobDirError> {
 #[derive(Debug)]
 pub struct SharedDirSetup<'a> {
     /// The coordinator's data directory.
-    pub home: &'a Path,
-    pub group: &'a str,
+    pub data_dir: &'a Path,
+    pub cluster_id: &'a str,
     /// Whether this coordinator is the cluster's only member, which allows it to choose the store.
-    pub is_alone: bool,
+    pub is_sole_member: bool,
     /// Whether the state references any blobs.
     pub has_blobs: bool,
     /// The move number to record in a store that this setup completes.
@@ -145,30 +145,37 @@ impl SharedDirSetup<'_> {
     /// Makes `files` this coordinator's blob store and records it for later starts, or returns why
     /// it cannot be used. Blobs in the data directory are copied there first, which may take a long
     /// time.
-    pub fn settle(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
+    pub fn adopt_store(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
         use StoreOwnership::{Incoming, Ours, Unclaimed};
 
         let location = files.location();
         let dir = location.to_string();
-        let local = store_dir(self.home);
-        let previous = remembered(self.home)?;
-        let is_recorded = previous.as_ref().is_some_and(|previous| is_same(previous, location));
+        let local = store_dir(self.data_dir);
+        let previous = recorded_location(self.data_dir)?;
+        let is_recorded =
+            previous.as_ref().is_some_and(|previous| is_same_location(previous, location));
         let has_local_blobs = local.join(PROJECTS_DIR).exists()
-            && !is_same(&BlobLocation::Folder(local.clone()), location);
+            && !is_same_location(&BlobLocation::Folder(local.clone()), location);
 
         // If an earlier migration never completed, for example for lack of free space, the blobs
         // are still local and may be migrated to a different location.
         let is_incoming = |previous: &BlobLocation| {
             let previous_files = StoreFiles::from_environment(previous);
-            matches!(previous_files.and_then(|files| ownership(&files, self.group)), Ok(Incoming))
+            matches!(
+                previous_files.and_then(|files| ownership(&files, self.cluster_id)),
+                Ok(Incoming)
+            )
         };
         let previous =
             previous.filter(|previous| is_recorded || !has_local_blobs || !is_incoming(previous));
 
         let store_has_blobs = || files.has_blobs().map_err(access_error(location));
         match self.ownership(files)? {
-            Ours if has_local_blobs && previous.is_none() && self.is_alone => {
-                return Err(SharedBlobDirError::Twice { local: local.display().to_string(), dir });
+            Ours if has_local_blobs && previous.is_none() && self.is_sole_member => {
+                return Err(SharedBlobDirError::BlobsInBoth {
+                    local: local.display().to_string(),
+                    dir,
+                });
             }
             Ours => {
                 if let Some(previous) =
@@ -177,7 +184,7 @@ impl SharedDirSetup<'_> {
                     return Err(SharedBlobDirError::Older { dir, previous: previous.to_string() });
                 }
             }
-            _ if !self.is_alone => return Err(SharedBlobDirError::NotShared { dir }),
+            _ if !self.is_sole_member => return Err(SharedBlobDirError::NotShared { dir }),
             Incoming if has_local_blobs => self.copy_local_blobs_to_shared(&local, files)?,
             Unclaimed if has_local_blobs && previous.is_none() => {
                 self.copy_local_blobs_to_shared(&local, files)?
@@ -200,12 +207,12 @@ impl SharedDirSetup<'_> {
         }
 
         if !is_recorded {
-            remember(self.home, location)?;
+            record_location(self.data_dir, location)?;
         }
         if has_local_blobs {
             // All blobs are now in the shared store. If the rename fails, the old directory is
             // ignored from now on.
-            let renamed = moved(self.home);
+            let renamed = migrated_dir(self.data_dir);
             if let Err(error) = fs_err::rename(&local, &renamed) {
                 tracing::warn!(%error, "failed to rename the old blob directory after copying it");
             }
@@ -234,7 +241,7 @@ impl SharedDirSetup<'_> {
         tracing::info!(from = %local.display(), to = %to.location(), "copying blobs");
         let from = StoreFiles::folder(local);
         self.claim(from.location(), to)?;
-        remember(self.home, to.location())?;
+        record_location(self.data_dir, to.location())?;
 
         let copy = StoreCopy { from: &from, to, in_use: false };
         copy.run(|_| true).map_err(|source| SharedBlobDirError::Copy {
@@ -247,11 +254,11 @@ impl SharedDirSetup<'_> {
 
     /// Reads the store's markers. Fails if it belongs to another cluster.
     fn ownership(&self, files: &StoreFiles) -> Result<StoreOwnership, SharedBlobDirError> {
-        match ownership(files, self.group).map_err(access_error(files.location()))? {
-            StoreOwnership::Other(owner) => Err(SharedBlobDirError::OtherGroup {
+        match ownership(files, self.cluster_id).map_err(access_error(files.location()))? {
+            StoreOwnership::Other(owner) => Err(SharedBlobDirError::OtherCluster {
                 dir: files.location().to_string(),
                 owner,
-                cluster_id: self.group.to_owned(),
+                cluster_id: self.cluster_id.to_owned(),
             }),
             ownership => Ok(ownership),
         }
@@ -264,9 +271,9 @@ impl SharedDirSetup<'_> {
             StoreOwnership::Incoming => Ok(()),
             StoreOwnership::Unclaimed if !to.has_blobs().map_err(access_error(location))? => {
                 check_unused(to)?;
-                mark_incoming(to, self.group).map_err(access_error(location))
+                mark_incoming(to, self.cluster_id).map_err(access_error(location))
             }
-            _ => Err(SharedBlobDirError::Twice {
+            _ => Err(SharedBlobDirError::BlobsInBoth {
                 local: from.to_string(),
                 dir: location.to_string(),
             }),
@@ -283,13 +290,13 @@ impl SharedDirSetup<'_> {
 
     /// Completes a move by marking `files` as the cluster's blob store.
     pub fn finish(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
-        mark_owned(files, self.group, self.move_number).map_err(access_error(files.location()))
+        mark_owned(files, self.cluster_id, self.move_number).map_err(access_error(files.location()))
     }
 }
 
 /// Returns the path to which a coordinator's local blobs are renamed after a migration. They are no
 /// longer needed.
-pub fn moved(data_dir: &Path) -> PathBuf {
+pub fn migrated_dir(data_dir: &Path) -> PathBuf {
     store_dir(data_dir).with_extension("moved")
 }
 
@@ -329,14 +336,19 @@ mod tests {
             has_blobs: bool,
         ) -> Result<(), SharedBlobDirError> {
             let home = self.at("home");
-            let sharer =
-                SharedDirSetup { home: &home, group: "G1", is_alone, has_blobs, move_number: 0 };
-            sharer.settle(&files(&self.at(name)))
+            let sharer = SharedDirSetup {
+                data_dir: &home,
+                cluster_id: "G1",
+                is_sole_member: is_alone,
+                has_blobs,
+                move_number: 0,
+            };
+            sharer.adopt_store(&files(&self.at(name)))
         }
 
         /// Writes to the directory as the leader of `term`.
         fn write(&self, name: &str, term: u64) {
-            let store = BlobStore::share(self.at(name), 1).expect("a store");
+            let store = BlobStore::open_shared(self.at(name), 1).expect("a store");
             store.take_over(term).expect("takes over");
             store.put_blob(&ProjectName::default_project(), format!("{term}")).expect("written");
         }
@@ -351,7 +363,7 @@ mod tests {
         assert!(refused.to_string().contains("cannot use local disks"), "{refused}");
         fs_err::write(hosts.at("shared/group"), "G2\n").expect("written");
         let refused = hosts.settle("shared", true, false).expect_err("another group's");
-        assert!(matches!(refused, SharedBlobDirError::OtherGroup { .. }), "{refused}");
+        assert!(matches!(refused, SharedBlobDirError::OtherCluster { .. }), "{refused}");
     }
 
     #[test]
@@ -363,15 +375,15 @@ mod tests {
         drop(own);
         hosts.write("others", 1);
         let refused = hosts.settle("others", true, true).expect_err("there are blobs");
-        assert!(matches!(refused, SharedBlobDirError::Twice { .. }), "{refused}");
-        assert_eq!(remembered(&home).expect("read"), None, "nothing is changed");
+        assert!(matches!(refused, SharedBlobDirError::BlobsInBoth { .. }), "{refused}");
+        assert_eq!(recorded_location(&home).expect("read"), None, "nothing is changed");
 
         // The migration is interrupted and resumes at the next start.
         let shared = hosts.at("shared");
         SharedDirSetup {
-            home: &home,
-            group: "G1",
-            is_alone: true,
+            data_dir: &home,
+            cluster_id: "G1",
+            is_sole_member: true,
             has_blobs: true,
             move_number: 0,
         }
@@ -379,10 +391,10 @@ mod tests {
         .expect("it is empty");
         for _ in 0..2 {
             hosts.settle("shared", true, true).expect("it is copied, or was");
-            assert_eq!(remembered(&home).expect("read"), Some(at(&shared)));
-            assert!(!store_dir(&home).exists() && moved(&home).exists());
+            assert_eq!(recorded_location(&home).expect("read"), Some(at(&shared)));
+            assert!(!store_dir(&home).exists() && migrated_dir(&home).exists());
         }
-        let store = BlobStore::share(&shared, 1).expect("a store");
+        let store = BlobStore::open_shared(&shared, 1).expect("a store");
         store.take_over(1).expect("takes over");
         store.get_blob(&project, &id).expect("it came along");
     }
@@ -394,16 +406,16 @@ mod tests {
         drop(BlobStore::open(store_dir(&home)).expect("a store"));
         // What the coordinator does as it restarts.
         let sharer = SharedDirSetup {
-            home: &home,
-            group: "G1",
-            is_alone: true,
+            data_dir: &home,
+            cluster_id: "G1",
+            is_sole_member: true,
             has_blobs: false,
             move_number: 0,
         };
         sharer.claim(&at(&store_dir(&home)), &files(&shared)).expect("it is empty");
-        remember(&home, &at(&shared)).expect("written");
+        record_location(&home, &at(&shared)).expect("written");
         for _ in 0..2 {
-            sharer.settle(&files(&shared)).expect("nothing is missing");
+            sharer.adopt_store(&files(&shared)).expect("nothing is missing");
             assert!(shared.join("group").exists() && !shared.join(INCOMING_DIR).exists());
         }
     }
@@ -417,16 +429,16 @@ mod tests {
         drop(own);
         // Simulate a start that failed to copy the blobs.
         let sharer = SharedDirSetup {
-            home: &home,
-            group: "G1",
-            is_alone: true,
+            data_dir: &home,
+            cluster_id: "G1",
+            is_sole_member: true,
             has_blobs: true,
             move_number: 0,
         };
         sharer.claim(&at(&store_dir(&home)), &files(&small)).expect("it is empty");
-        remember(&home, &at(&small)).expect("written");
-        sharer.settle(&files(&large)).expect("they are copied");
-        assert_eq!(remembered(&home).expect("read"), Some(at(&large)));
+        record_location(&home, &at(&small)).expect("written");
+        sharer.adopt_store(&files(&large)).expect("they are copied");
+        assert_eq!(recorded_location(&home).expect("read"), Some(at(&large)));
         assert!(large.join(PROJECTS_DIR).exists() && !store_dir(&home).exists());
     }
 
@@ -460,9 +472,9 @@ mod tests {
         let hosts = SharedDirFixture::new();
         let (home, target) = (hosts.at("home"), files(&hosts.at("target")));
         let sharer = SharedDirSetup {
-            home: &home,
-            group: "G1",
-            is_alone: false,
+            data_dir: &home,
+            cluster_id: "G1",
+            is_sole_member: false,
             has_blobs: true,
             move_number: 2,
         };
@@ -474,7 +486,7 @@ mod tests {
             hosts.settle("target", is_alone, true).expect_err("the copy may be incomplete");
         }
         sharer.finish(&target).expect("marked");
-        sharer.settle(&target).expect("it is complete");
+        sharer.adopt_store(&target).expect("it is complete");
         assert_eq!(crate::store_marker::move_number(&target).expect("read"), 2);
     }
 

@@ -6,6 +6,8 @@ mod reencrypt;
 mod sealing_key;
 mod secrets;
 
-pub use reencrypt::{reencrypt, reencrypt_state};
+pub use reencrypt::{reencrypt_ca_bundle, reencrypt_state};
 pub use sealing_key::{EncryptionKey, EncryptionKeyError};
-pub use secrets::{EncryptError, Nonce, decrypt_secret, encrypt_secret_with_nonce, nonce, seal};
+pub use secrets::{
+    EncryptError, Nonce, decrypt_secret, encrypt_secret, encrypt_secret_with_nonce, generate_nonce,
+};

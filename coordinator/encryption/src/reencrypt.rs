@@ -8,15 +8,16 @@ use crate::sealing_key::EncryptionKey;
 use crate::secrets;
 
 /// Decrypts the private keys in a CA bundle with `old_key` and re-encrypts them with `new_key`.
-pub fn reencrypt(
+pub fn reencrypt_ca_bundle(
     bundle: &CaBundle,
     cluster_id: &str,
     old_key: &EncryptionKey,
     new_key: &EncryptionKey,
 ) -> Result<CaBundle, Status> {
     let reencrypt_ca = |ca: &StoredCa| {
-        let key =
-            old_key.open(cluster_id, &ca.key.0).and_then(|key| new_key.seal(cluster_id, &key).ok());
+        let key = old_key
+            .decrypt(cluster_id, &ca.key.0)
+            .and_then(|key| new_key.encrypt(cluster_id, &key).ok());
         let key = key.ok_or_else(|| {
             Status::internal("failed to re-encrypt the private key of the cluster's CA")
         })?;
@@ -26,9 +27,9 @@ pub fn reencrypt(
 
     Ok(CaBundle {
         revision: bundle.revision,
-        shown: reencrypt_ca(&bundle.shown)?,
+        active: reencrypt_ca(&bundle.active)?,
         next: bundle.next.as_ref().map(reencrypt_ca).transpose()?,
-        last: bundle.last.as_ref().map(reencrypt_ca).transpose()?,
+        previous: bundle.previous.as_ref().map(reencrypt_ca).transpose()?,
     })
 }
 
@@ -38,13 +39,15 @@ pub fn reencrypt(
 /// Otherwise an old key could decrypt parts of newer backups, and the newest key alone could not.
 /// Values that no key decrypts are left unchanged.
 pub fn reencrypt_state(key: &EncryptionKey, cluster_id: &str, mut state: State) -> State {
-    let current_key = key.alone();
-    let key_number = state.sealing_key();
+    let current_key = key.without_previous();
+    let key_number = state.encryption_key_number();
 
     let bundle = state.authorities.as_deref();
     let bundle =
-        bundle.filter(|bundle| current_key.open(cluster_id, &bundle.shown.key.0).is_none());
-    if let Some(Ok(reencrypted)) = bundle.map(|bundle| reencrypt(bundle, cluster_id, key, key)) {
+        bundle.filter(|bundle| current_key.decrypt(cluster_id, &bundle.active.key.0).is_none());
+    if let Some(Ok(reencrypted)) =
+        bundle.map(|bundle| reencrypt_ca_bundle(bundle, cluster_id, key, key))
+    {
         state.authorities = Some(reencrypted.into());
     }
 
@@ -54,7 +57,7 @@ pub fn reencrypt_state(key: &EncryptionKey, cluster_id: &str, mut state: State) 
             return None;
         }
         let value = secrets::decrypt_secret(key, project, name, &secret.sealed)?;
-        let sealed = secrets::seal(key, project, name, &value).ok()?;
+        let sealed = secrets::encrypt_secret(key, project, name, &value).ok()?;
         Some((secret_id.clone(), Secret { sealed, key: key_number, ..Secret::clone(secret) }))
     });
     for (secret_id, secret) in secrets.collect::<Vec<_>>() {

@@ -101,7 +101,7 @@ impl EncryptionKey {
     }
 
     /// Returns the current key without the previous ones.
-    pub fn alone(&self) -> Self {
+    pub fn without_previous(&self) -> Self {
         self.current.clone().into()
     }
 
@@ -111,7 +111,7 @@ impl EncryptionKey {
     }
 
     /// Returns the current or previous key with this ID, without any other keys.
-    pub fn named(&self, id: &str) -> Option<Self> {
+    pub fn with_id(&self, id: &str) -> Option<Self> {
         self.materials().find(|material| material.id() == id).cloned().map(Self::from)
     }
 
@@ -123,7 +123,7 @@ impl EncryptionKey {
     }
 
     /// Encrypts `secret` with the current key, bound to `cluster_id`.
-    pub fn seal(&self, cluster_id: &str, secret: &[u8]) -> Result<Vec<u8>, EncryptionKeyError> {
+    pub fn encrypt(&self, cluster_id: &str, secret: &[u8]) -> Result<Vec<u8>, EncryptionKeyError> {
         let mut nonce = [0; NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).map_err(|_| EncryptionKeyError)?;
 
@@ -138,22 +138,22 @@ impl EncryptionKey {
 
     /// Decrypts a secret. Returns `None` unless it was encrypted for the cluster `cluster_id` with the
     /// current key or a previous one.
-    pub fn open(&self, cluster_id: &str, ciphertext: &[u8]) -> Option<Vec<u8>> {
+    pub fn decrypt(&self, cluster_id: &str, ciphertext: &[u8]) -> Option<Vec<u8>> {
         self.materials().find_map(|material| material.decrypt(cluster_id, ciphertext))
     }
 
     /// Rotates the key. Returns the new key, and the new key wrapped (encrypted) with this one for
     /// distribution to the holders of this key.
-    pub fn replaced(&self, cluster_id: &str) -> Result<(Self, Vec<u8>), EncryptionKeyError> {
+    pub fn rotate(&self, cluster_id: &str) -> Result<(Self, Vec<u8>), EncryptionKeyError> {
         let next = KeyMaterial::generate()?;
-        let wrapped = self.seal(&wrapped_key_context(cluster_id), &next.0)?;
+        let wrapped = self.encrypt(&wrapped_key_context(cluster_id), &next.0)?;
         Ok((self.clone().with_next_key(next), wrapped))
     }
 
     /// Applies a sequence of wrapped keys from rotations, oldest first, and returns the newest key,
     /// which is this key if the sequence is empty. Returns `None` if the newest key cannot be
     /// unwrapped because an intermediate key is missing.
-    pub fn follow<'a>(
+    pub fn apply_rotations<'a>(
         &self,
         cluster_id: &str,
         wrapped_keys: impl IntoIterator<Item = &'a [u8]>,
@@ -162,7 +162,7 @@ impl EncryptionKey {
         let mut is_newest = true;
         for ciphertext in wrapped_keys {
             let next: Option<[u8; 32]> = key
-                .open(&wrapped_key_context(cluster_id), ciphertext)
+                .decrypt(&wrapped_key_context(cluster_id), ciphertext)
                 .and_then(|next| next.try_into().ok());
             is_newest = next.is_some();
             if let Some(next) = next {
@@ -205,17 +205,17 @@ mod tests {
     #[test]
     fn a44_ciphertext_decrypts_only_with_its_key_and_cluster() {
         let key = EncryptionKey::generate().expect("random bytes");
-        let sealed = key.seal("one", b"hush").expect("sealed");
+        let sealed = key.encrypt("one", b"hush").expect("sealed");
         assert!(!sealed.windows(4).any(|part| part == b"hush"));
-        assert_ne!(sealed, key.seal("one", b"hush").expect("sealed"), "no nonce comes twice");
-        assert_eq!(key.open("one", &sealed).as_deref(), Some(b"hush".as_slice()));
-        assert_eq!(key.open("two", &sealed), None);
-        assert_eq!(EncryptionKey::generate().expect("random bytes").open("one", &sealed), None);
+        assert_ne!(sealed, key.encrypt("one", b"hush").expect("sealed"), "no nonce comes twice");
+        assert_eq!(key.decrypt("one", &sealed).as_deref(), Some(b"hush".as_slice()));
+        assert_eq!(key.decrypt("two", &sealed), None);
+        assert_eq!(EncryptionKey::generate().expect("random bytes").decrypt("one", &sealed), None);
         for at in 0..sealed.len() {
             let mut wrong = sealed.clone();
             wrong[at] ^= 1;
-            assert_eq!(key.open("one", &wrong), None, "byte {at}");
-            assert_eq!(key.open("one", &sealed[..at]), None, "cut at {at}");
+            assert_eq!(key.decrypt("one", &wrong), None, "byte {at}");
+            assert_eq!(key.decrypt("one", &sealed[..at]), None, "cut at {at}");
         }
         assert_eq!(EncryptionKey::parse(&format!("{}\n", key.expose())), Some(key.clone()));
         assert!(!format!("{key:?}").contains(&key.expose()));
@@ -225,12 +225,12 @@ mod tests {
     #[test]
     fn old_encryption_key_reaches_successors_only_through_rotation_chain() {
         let first = EncryptionKey::generate().expect("random bytes");
-        let (second, to_second) = first.replaced("one").expect("made");
-        let (third, to_third) = second.replaced("one").expect("made");
+        let (second, to_second) = first.rotate("one").expect("made");
+        let (third, to_third) = second.rotate("one").expect("made");
         let both = || [to_second.as_slice(), &to_third];
         for held in [&first, &second, &third] {
-            assert_eq!(held.follow("one", both()), Some(third.clone()), "{held:?}");
-            assert_eq!(held.follow("one", []).as_ref(), Some(held));
+            assert_eq!(held.apply_rotations("one", both()), Some(third.clone()), "{held:?}");
+            assert_eq!(held.apply_rotations("one", []).as_ref(), Some(held));
         }
         let mut text = third.expose();
         assert_eq!(text.lines().count(), 3);
@@ -239,18 +239,18 @@ mod tests {
         assert_eq!(EncryptionKey::parse(&text), None, "its last line was cut");
 
         // Data encrypted with old keys still decrypts, but old keys cannot decrypt new data.
-        let old = first.seal("one", b"hush").expect("sealed");
-        assert_eq!(third.open("one", &old).as_deref(), Some(b"hush".as_slice()));
-        let new = third.seal("one", b"hush").expect("sealed");
-        assert_eq!((first.open("one", &new), second.open("one", &new)), (None, None));
-        assert!(third.named(&first.id()).is_some() && first.named(&third.id()).is_none());
+        let old = first.encrypt("one", b"hush").expect("sealed");
+        assert_eq!(third.decrypt("one", &old).as_deref(), Some(b"hush".as_slice()));
+        let new = third.encrypt("one", b"hush").expect("sealed");
+        assert_eq!((first.decrypt("one", &new), second.decrypt("one", &new)), (None, None));
+        assert!(third.with_id(&first.id()).is_some() && first.with_id(&third.id()).is_none());
 
         // Wrapped keys are not retained forever, and an ordinary secret is not accepted as a
         // wrapped key.
-        assert_eq!(first.follow("one", [to_third.as_slice()]), None);
-        assert_eq!(second.follow("one", [to_third.as_slice()]), Some(third));
-        assert_eq!(first.follow("two", both()), None);
-        let secret = first.seal("one", &[7; 32]).expect("sealed");
-        assert_eq!(first.follow("one", [secret.as_slice()]), None);
+        assert_eq!(first.apply_rotations("one", [to_third.as_slice()]), None);
+        assert_eq!(second.apply_rotations("one", [to_third.as_slice()]), Some(third));
+        assert_eq!(first.apply_rotations("two", both()), None);
+        let secret = first.encrypt("one", &[7; 32]).expect("sealed");
+        assert_eq!(first.apply_rotations("one", [secret.as_slice()]), None);
     }
 }

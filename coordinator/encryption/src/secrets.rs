@@ -34,18 +34,18 @@ fn associated_data(project: &ProjectName, name: &SecretName) -> Vec<u8> {
 }
 
 /// Encrypts the value of the secret `name` in `project`, with a random nonce.
-pub fn seal(
+pub fn encrypt_secret(
     key: &EncryptionKey,
     project: &ProjectName,
     name: &SecretName,
     value: &[u8],
 ) -> Result<Ciphertext, EncryptError> {
-    encrypt_secret_with_nonce(nonce()?, key, project, name, value)
+    encrypt_secret_with_nonce(generate_nonce()?, key, project, name, value)
 }
 
 /// Generates a nonce with the OS random number generator. Nonces must not repeat even in a VM
 /// resumed from a snapshot, which only the OS generator can detect.
-pub fn nonce() -> Result<Nonce, EncryptError> {
+pub fn generate_nonce() -> Result<Nonce, EncryptError> {
     let mut nonce = [0; NONCE_BYTES];
     SystemRandom::new().fill(&mut nonce).map_err(|_| EncryptError)?;
     Ok(nonce)
@@ -90,7 +90,7 @@ mod tests {
         let project = |name: &str| name.parse::<ProjectName>().expect("a name");
         let name = |name: &str| SecretName::new(name).expect("a name");
         let (here, token) = (project("vision"), name("HF_TOKEN"));
-        let seal = || seal(&key, &here, &token, b"hunter22").expect("sealed");
+        let seal = || encrypt_secret(&key, &here, &token, b"hunter22").expect("sealed");
         let sealed = seal();
         assert!(!sealed.0.windows(8).any(|part| part == b"hunter22"));
         assert_ne!(sealed, seal(), "no nonce comes twice");

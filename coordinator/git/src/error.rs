@@ -143,7 +143,7 @@ impl GitError {
 }
 
 /// Awaits `work`, and drops it after `timeout`, which kills its git processes.
-pub(crate) async fn within<T>(
+pub(crate) async fn with_timeout<T>(
     timeout: Duration,
     operation: &str,
     work: impl Future<Output = Result<T, GitError>>,

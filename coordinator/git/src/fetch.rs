@@ -78,7 +78,7 @@ impl Fetcher<'_> {
     ) -> Result<(), GitError> {
         self.repository.prepare(any_commit).await?;
         let commits: Vec<&str> = ref_commits.iter().map(|(_, commit)| commit.as_str()).collect();
-        let present_commits = self.repository.present(&commits).await?;
+        let present_commits = self.repository.present_commits(&commits).await?;
         let (present_refs, missing_refs): (Vec<_>, Vec<_>) =
             ref_commits.iter().cloned().partition(|(_, commit)| present_commits.contains(commit));
         self.repository.pin(present_refs).await?;
@@ -135,7 +135,7 @@ impl Fetcher<'_> {
     }
 
     async fn has_commit(&self, commit: &str) -> Result<bool, GitError> {
-        Ok(self.repository.present(&[commit]).await?.contains(commit))
+        Ok(self.repository.present_commits(&[commit]).await?.contains(commit))
     }
 
     /// Runs one `git fetch`. `commit` determines the object format.

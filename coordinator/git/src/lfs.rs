@@ -207,7 +207,7 @@ impl CheckoutWriter<'_> {
         if is_refused && self.connector.has_token_for(server) {
             result = fetch("")?.run().await;
         }
-        result.map(drop).map_err(|error| self.connector.explain(server, error))
+        result.map(drop).map_err(|error| self.connector.refine_credential_error(server, error))
     }
 }
 

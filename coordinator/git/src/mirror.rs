@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::checkout::Checkout;
 use crate::disk::disk_io;
-use crate::error::{GitError, GitErrorKind, within};
+use crate::error::{GitError, GitErrorKind, with_timeout};
 use crate::fetch::{Fetcher, RemoteRefs, list_refs};
 use crate::history::Commit;
 use crate::names::{check_commit_ids, is_ref_name, mirror_ref};
@@ -72,7 +72,7 @@ impl Mirror {
         let connector = self.connector()?;
         let listing = list_refs(&connector, &["HEAD", "refs/heads/*", "refs/tags/*"]);
         let mut remote_refs =
-            within(self.limits.list_timeout, "list the refs", Box::pin(listing)).await?;
+            with_timeout(self.limits.list_timeout, "list the refs", Box::pin(listing)).await?;
 
         // The patterns also match at the end of a longer name.
         remote_refs
@@ -100,10 +100,10 @@ impl Mirror {
         let Limits { fetch_timeout, bytes_max, .. } = self.limits;
         let fetcher = Fetcher { connector, url: &connector.url, repository, bytes_max };
         let _guard = self.lock.lock().await;
-        within(fetch_timeout, "fetch", Box::pin(fetcher.fetch_refs(ref_commits))).await?;
+        with_timeout(fetch_timeout, "fetch", Box::pin(fetcher.fetch_refs(ref_commits))).await?;
 
         let collection = Box::pin(repository.collect_garbage());
-        if let Err(error) = within(fetch_timeout, "collect garbage", collection).await {
+        if let Err(error) = with_timeout(fetch_timeout, "collect garbage", collection).await {
             tracing::warn!(%error, "failed to collect garbage in git mirror");
         }
         Ok(())
@@ -169,7 +169,7 @@ impl Mirror {
 
         let checkout =
             check_out(&connector, &self.repository, commit, trusted_commit, self.limits.bytes_max);
-        within(self.limits.fetch_timeout, "check out the commit", Box::pin(checkout)).await
+        with_timeout(self.limits.fetch_timeout, "check out the commit", Box::pin(checkout)).await
     }
 
     /// Lets garbage collection remove the commits that only the ref `name` reached.
@@ -193,7 +193,7 @@ impl Mirror {
     ) -> Result<T, GitError> {
         check_commit_ids(commits)?;
         let _guard = self.lock.lock().await;
-        within(self.limits.list_timeout, "read the repository", Box::pin(work)).await
+        with_timeout(self.limits.list_timeout, "read the repository", Box::pin(work)).await
     }
 }
 

@@ -31,12 +31,12 @@ pub(crate) fn is_ref_name(name: &str) -> bool {
 }
 
 /// Returns a short file name that is unique to `text`.
-pub(crate) fn hashed(text: &str) -> String {
+pub(crate) fn hashed_name(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..16])
 }
 
 /// Returns the mirror's ref for a ref of the server. Hashing avoids names that are too long for a
 /// file, and the conflict between a deleted branch `a` and a new branch `a/b`.
 pub(crate) fn mirror_ref(name: &str) -> String {
-    format!("refs/runyard/{}", hashed(name))
+    format!("refs/runyard/{}", hashed_name(name))
 }

@@ -56,7 +56,7 @@ impl Connector {
         });
         // OpenSSH rejects a key with carriage returns or without a final newline.
         let ssh_key = remote.ssh_key.as_ref().map(|key| key.trim().replace('\r', "") + "\n");
-        let url = GitUrl::of_repository(&remote.url)?;
+        let url = GitUrl::parse_repository_url(&remote.url)?;
         Ok(Self { url, login, ssh_key, known_hosts: known_hosts.to_owned() })
     }
 
@@ -104,7 +104,7 @@ impl Connector {
             |url: &GitUrl, scope| self.connect(build_command(&url.to_string()), url, scope);
         let redirect_error = match command(url, Some(""))?.run().await {
             Err(error) if error.kind == GitErrorKind::Redirect => error,
-            result => return result.map_err(|error| self.explain(url, error)),
+            result => return result.map_err(|error| self.refine_credential_error(url, error)),
         };
 
         for (url, scope) in [(&url.with_git_suffix(), Some("")), (url, None)] {
@@ -121,7 +121,7 @@ impl Connector {
     }
 
     /// Changes the remedy of an authentication failure on a server that gets no credential.
-    pub(crate) fn explain(&self, url: &GitUrl, mut error: GitError) -> GitError {
+    pub(crate) fn refine_credential_error(&self, url: &GitUrl, mut error: GitError) -> GitError {
         if error.kind == GitErrorKind::Credential && !self.is_repository_server(url) {
             error.kind = GitErrorKind::OtherHostCredential;
         }

@@ -48,7 +48,7 @@ impl BareRepository {
     }
 
     /// Returns the IDs in `ids` that are commits in this repository.
-    pub(crate) async fn present(&self, ids: &[&str]) -> Result<BTreeSet<String>, GitError> {
+    pub(crate) async fn present_commits(&self, ids: &[&str]) -> Result<BTreeSet<String>, GitError> {
         if !self.dir.join("HEAD").exists() {
             return Ok(BTreeSet::new());
         }
@@ -80,7 +80,7 @@ impl BareRepository {
                 result => return result,
             };
 
-            let present_commits = self.present(commits).await?;
+            let present_commits = self.present_commits(commits).await?;
             if let Some(id) = commits.iter().find(|id| !present_commits.contains(**id)) {
                 let operation = format!("read commit {id}");
                 return Err(GitError::new(

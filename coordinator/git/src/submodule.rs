@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::disk::{children, remove};
 use crate::error::{GitError, GitErrorKind};
 use crate::fetch::Fetcher;
-use crate::names::hashed;
+use crate::names::hashed_name;
 use crate::store::{BareRepository, SUBMODULES_DIR};
 use crate::tree::{CommitTree, EntryKind, TreeEntry};
 use crate::work_tree::{CheckoutWriter, WorkTree};
@@ -71,11 +71,11 @@ impl CheckoutWriter<'_> {
         let url = self.connector.reachable_url(parent.url.resolve(url).map_err(refuse)?);
         let work_tree = WorkTree {
             repository: BareRepository {
-                dir: self.mirror_dir.join(SUBMODULES_DIR).join(hashed(&url.to_string())),
+                dir: self.mirror_dir.join(SUBMODULES_DIR).join(hashed_name(&url.to_string())),
             },
             url,
             commit: entry.id.clone(),
-            trusted: trusted_commit,
+            trusted_commit,
             dir: parent.dir.join(&entry.path),
             depth: parent.depth + 1,
         };
@@ -87,8 +87,10 @@ impl CheckoutWriter<'_> {
             bytes_max: self.size.bytes_max,
         };
         fetcher.fetch_commit(&work_tree.commit).await?;
-        if let Some(trusted_commit) =
-            work_tree.trusted.as_ref().filter(|trusted_commit| **trusted_commit != work_tree.commit)
+        if let Some(trusted_commit) = work_tree
+            .trusted_commit
+            .as_ref()
+            .filter(|trusted_commit| **trusted_commit != work_tree.commit)
         {
             fetcher.fetch_commit(trusted_commit).await?;
         }

@@ -17,7 +17,7 @@ pub enum UrlKind {
 ///
 /// The error does not repeat the URL, which may hold a password.
 pub fn check_url(url: &str) -> Result<UrlKind, GitError> {
-    GitUrl::of_repository(url).map(|url| url.kind)
+    GitUrl::parse_repository_url(url).map(|url| url.kind)
 }
 
 /// A validated URL. It displays as it was written.
@@ -35,7 +35,7 @@ pub(crate) struct GitUrl {
 const UNSUPPORTED: &str = "it is not an https, http or ssh URL, or an absolute path";
 
 impl GitUrl {
-    pub(crate) fn of_repository(url: &str) -> Result<Self, GitError> {
+    pub(crate) fn parse_repository_url(url: &str) -> Result<Self, GitError> {
         Self::parse(url).map_err(|reason| {
             GitError::new(GitErrorKind::InvalidUrl, "use the repository's URL", reason)
         })

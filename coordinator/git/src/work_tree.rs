@@ -18,7 +18,7 @@ pub(crate) struct WorkTree {
     pub(crate) url: GitUrl,
     pub(crate) commit: String,
     /// For a fork, the commit whose submodule URLs and LFS server may be used.
-    pub(crate) trusted: Option<String>,
+    pub(crate) trusted_commit: Option<String>,
     pub(crate) dir: PathBuf,
     /// The number of repositories above this one.
     pub(crate) depth: usize,
@@ -46,7 +46,7 @@ pub(crate) async fn check_out(
         repository: repository.clone(),
         url: connector.url.clone(),
         commit: commit.to_owned(),
-        trusted: trusted_commit.map(str::to_owned),
+        trusted_commit: trusted_commit.map(str::to_owned),
         dir: checkout.path().to_owned(),
         depth: 0,
     };
@@ -105,7 +105,8 @@ impl CheckoutWriter<'_> {
 impl WorkTree {
     /// Lists the trusted commit, unless there is none or it is the commit being checked out.
     pub(crate) async fn trusted_tree(&self) -> Result<Option<CommitTree>, GitError> {
-        match self.trusted.as_ref().filter(|trusted_commit| **trusted_commit != self.commit) {
+        match self.trusted_commit.as_ref().filter(|trusted_commit| **trusted_commit != self.commit)
+        {
             Some(trusted_commit) => {
                 CommitTree::list(&self.repository, trusted_commit).await.map(Some)
             }

@@ -42,7 +42,7 @@ pub async fn load_archived(
     let run_or_revision =
         target.split_once('/').map_or(target, |(run_or_revision, _)| run_or_revision);
     let view = ctx.replicated.local_view();
-    if let Some(revision) = replicas::revision(run_or_revision) {
+    if let Some(revision) = replicas::parse_revision(run_or_revision) {
         return with_overlay(ctx, &project, None, vec![revision]).await;
     }
 
@@ -106,7 +106,8 @@ async fn with_overlay(
     revisions: Vec<RevisionRef>,
 ) -> Result<ReplicatedState, Status> {
     let state = Arc::clone(&ctx.replicated.local_view().state);
-    let offsets = revisions.iter().flat_map(|revision| replicas::places(&state, project, revision));
+    let offsets =
+        revisions.iter().flat_map(|revision| replicas::archive_offsets(&state, project, revision));
     let offsets: Vec<u64> = offsets.collect();
 
     let mut archived_replicas = Vec::new();
@@ -129,7 +130,7 @@ async fn with_overlay(
     if run.is_none() && archived_replicas.is_empty() {
         return Ok(ctx.replicated.clone());
     }
-    Ok(ctx.replicated.with(ArchivedRunOverlay::new(run, archived_replicas)))
+    Ok(ctx.replicated.with_overlay(ArchivedRunOverlay::new(run, archived_replicas)))
 }
 
 async fn load_by_uid(
@@ -232,7 +233,10 @@ async fn wait_for_offset(
         let project = project.clone();
         let run = name.to_string();
 
-        match blocking(move || read_model.place(&project, &run)).await.map_err(read_panicked)? {
+        match blocking(move || read_model.archive_position(&project, &run))
+            .await
+            .map_err(read_panicked)?
+        {
             Ok(Some((offset, _))) => return Ok(offset),
             Ok(None) | Err(ReadModelError::NotReady) if tokio::time::Instant::now() < deadline => {}
             Ok(None) => return Err(read_model_unavailable(ReadModelError::NotReady)),
@@ -283,7 +287,7 @@ pub fn run_events(
     let archive = view.state.archives.get(project).filter(|archive| archive.has(&run))?;
 
     let read = || {
-        let position = ctx.read_model.place(project, &run.to_string())?;
+        let position = ctx.read_model.archive_position(project, &run.to_string())?;
         let (offset, created_ms) = position.ok_or(ReadModelError::NotReady)?;
         let mut events =
             read_archived_run_events(&ctx.store, project, archive, &run, offset, created_ms)?;

@@ -27,7 +27,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps the read model up to date with the state's events until the coordinator stops.
 ///
 /// `source` is the ID and generation of the cluster whose events are indexed.
-pub async fn follow(ctx: HistoryContext, source: (String, u64), stop: CancellationToken) {
+pub async fn keep_updated(ctx: HistoryContext, source: (String, u64), stop: CancellationToken) {
     // After a restart, a coordinator in a cluster learns the latest committed entries only once it
     // hears from a leader.
     let is_state_current = AtomicBool::new(false);
@@ -92,7 +92,7 @@ async fn index_events(
         tokio::select! {
             // Cancel-safe: a timer, a `Notify` that stores its permit, and a cancellation token.
             () = tokio::time::sleep(UPDATE_INTERVAL) => {}
-            () = ctx.read_model.suspect.notified() => continue,
+            () = ctx.read_model.corruption_detected.notified() => continue,
             () = stop.cancelled() => break,
         }
         tokio::select! {
@@ -101,7 +101,7 @@ async fn index_events(
             changed = changes.changed() => if changed.is_err() { break },
             // Retry missing archive blobs, which may be available again.
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
-            () = ctx.read_model.suspect.notified() => {}
+            () = ctx.read_model.corruption_detected.notified() => {}
             () = stop.cancelled() => break,
         }
     }

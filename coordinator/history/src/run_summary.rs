@@ -12,12 +12,12 @@ use runyard_state::entity::{
 use runyard_types::StageName;
 
 use crate::run_outcome::{failed_stages, run_outcome};
-use crate::run_trigger::{trigger, waiting_for};
+use crate::run_trigger::{trigger_view, waiting_for};
 use crate::stage_approval::{approval_view, describe_awaited_approval};
 
 /// Returns a run's summary for listings, without its tasks.
 pub fn run_summary(state: &State, run: &Run) -> v1::Run {
-    let mut view = base(state, run);
+    let mut view = run_base(state, run);
     view.waiting_for = waiting_for(state, run);
     if view.reason.is_empty() && !view.waiting_for.is_empty() {
         view.reason = format!("waiting for {}", view.waiting_for);
@@ -82,7 +82,7 @@ fn describe_approval(state: &State, run: &Run, stage: &Stage) -> Option<String> 
 fn describe_held_rollout(state: &State, run: &Run, stage: &Stage) -> Option<String> {
     let StageKind::Deploy(deploy) = &stage.kind else { return None };
     let task = state.stage_tasks(&run.project, &run.name, &stage.name).next()?;
-    let revision = state.deployment(&run.project, &deploy.name)?.rolling()?;
+    let revision = state.deployment(&run.project, &deploy.name)?.rolling_revision()?;
     let is_held = revision.progress.paused_by.is_some() || revision.progress.awaits_approval;
     (is_held && task.revision == Some(revision.number)).then(|| task.reason.clone())
 }
@@ -98,7 +98,7 @@ fn describe_queued_tasks(count: u32) -> String {
 }
 
 /// Returns the fields that a run's summary and its detailed view share.
-pub fn base(state: &State, run: &Run) -> v1::Run {
+pub fn run_base(state: &State, run: &Run) -> v1::Run {
     let first_task = |stage: &StageName| {
         state.stage_tasks(&run.project, &run.name, stage).next().map(Arc::as_ref)
     };
@@ -137,8 +137,8 @@ pub fn base(state: &State, run: &Run) -> v1::Run {
         cost_micros: BTreeMap::new(),
         code_root: run.code_root.map(|root| root.to_string()).unwrap_or_default(),
         reason: run.cancelled.clone().unwrap_or_else(|| describe_failure(run)),
-        again: run.again.as_ref().map(ToString::to_string).unwrap_or_default(),
-        trigger: trigger(run),
+        again: run.resubmits.as_ref().map(ToString::to_string).unwrap_or_default(),
+        trigger: trigger_view(run),
         pinned: run.pinned.iter().map(|(source, pin)| (source.clone(), pin.number)).collect(),
         registered: run
             .registered
@@ -185,7 +185,8 @@ pub fn add_usage_and_cost(view: &mut v1::Run, state: &State, run: &Run) {
         run.stages.iter().map(|(name, progress)| (name.as_str(), progress.spent.clone()));
     let mut usage_by_stage: BTreeMap<&str, ResourceUsage> = finished_usage.collect();
     for (stage, attempt) in attempts_with_devices(state, run) {
-        *usage_by_stage.entry(stage.as_str()).or_default() += attempt.spent(state.clock.wall);
+        *usage_by_stage.entry(stage.as_str()).or_default() +=
+            attempt.resource_usage(state.clock.wall);
     }
 
     for stage in &mut view.stages {
@@ -217,8 +218,8 @@ fn describe_hang(state: &State, run: &Run) -> Option<String> {
 
 /// Describes which stages of a run currently leave devices idle. Usually empty.
 fn describe_idle_stages(state: &State, run: &Run) -> String {
-    let idle_attempts =
-        attempts_with_devices(state, run).filter(|(_, attempt)| idle(attempt).is_some());
+    let idle_attempts = attempts_with_devices(state, run)
+        .filter(|(_, attempt)| describe_idle_devices(attempt).is_some());
     let names: BTreeSet<&str> = idle_attempts.map(|(stage, _)| stage.as_str()).collect();
     match names.len() {
         0 => String::new(),
@@ -248,7 +249,7 @@ fn attempts_with_devices<'a>(
 }
 
 /// Describes the devices that an attempt currently leaves idle.
-pub fn idle(attempt: &Attempt) -> Option<String> {
+pub fn describe_idle_devices(attempt: &Attempt) -> Option<String> {
     if attempt.outcome.is_some() {
         return None;
     }

@@ -2,51 +2,12 @@
 
 use runyard_proto::v1;
 use runyard_state::State;
-use runyard_state::entity::{Approval, GroupName, Run, RunHold, TriggerEvent, WatchedData};
-
-/// What can start a run, as summaries show it and searches filter by it.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum TriggerKind {
-    Manual,
-    Push,
-    PullRequest,
-    Schedule,
-    Dataset,
-    Model,
-    Alarm,
-}
-
-impl TriggerKind {
-    /// The name of each variant, in their order.
-    pub(crate) const NAMES: &[&str] =
-        &["manual", "push", "pull_request", "schedule", "dataset", "model", "alarm"];
-
-    pub(crate) fn name(self) -> &'static str {
-        Self::NAMES[self as usize]
-    }
-
-    fn from_event(event: &TriggerEvent) -> Self {
-        match event {
-            TriggerEvent::Push => Self::Push,
-            TriggerEvent::PullRequest(_) => Self::PullRequest,
-            TriggerEvent::Schedule { .. } => Self::Schedule,
-            TriggerEvent::Data(firing) => Self::from_data(&firing.data),
-        }
-    }
-
-    fn from_data(data: &WatchedData) -> Self {
-        match data {
-            WatchedData::Dataset(_) => Self::Dataset,
-            WatchedData::Model(..) => Self::Model,
-            WatchedData::Alarm(_) => Self::Alarm,
-        }
-    }
-}
+use runyard_state::entity::{Approval, GroupName, Run, RunHold};
 
 /// Returns the event that started the run, or `None` for a run started by hand.
-pub(crate) fn trigger(run: &Run) -> Option<v1::Trigger> {
+pub(crate) fn trigger_view(run: &Run) -> Option<v1::Trigger> {
     let data_trigger = run.policy.firing.as_ref().map(|firing| v1::Trigger {
-        kind: TriggerKind::from_data(&firing.data).name().to_owned(),
+        kind: firing.data.kind().to_owned(),
         data: firing.data.to_string(),
         data_version: firing.version,
         causes: firing.causes.iter().map(ToString::to_string).collect(),
@@ -56,7 +17,7 @@ pub(crate) fn trigger(run: &Run) -> Option<v1::Trigger> {
 
     let pull_request = run.policy.pull_request().cloned().unwrap_or_default();
     Some(v1::Trigger {
-        kind: TriggerKind::from_event(&trigger.event).name().to_owned(),
+        kind: trigger.event.kind().to_owned(),
         repository: trigger.repository.to_string(),
         file: trigger.file.clone(),
         r#ref: trigger.git_ref.clone(),

@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use globset::{Glob, GlobSetBuilder};
 use runyard_blobs::tree::TreeFile;
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_pipeline::git_requirements::without_credentials;
+use runyard_pipeline::{PathPatterns, PatternDialect};
 use runyard_pipeline::{RemoteSource, Source, Stage};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
@@ -35,7 +35,7 @@ impl CacheKeyInputs {
     }
 
     /// Returns the fingerprint that these components record for a mount input.
-    pub fn mounted(&self, input: &ResolvedInput) -> Option<Digest> {
+    pub fn mount_fingerprint(&self, input: &ResolvedInput) -> Option<Digest> {
         let ResolvedSource::Mount { path, digest, .. } = &input.source else { return None };
         let component = self.0.get(&format!("input {}", input.name))?;
         let fingerprint = component.strip_prefix(&mount_value_prefix(path, *digest, &input.at))?;
@@ -111,11 +111,11 @@ pub fn code_files(
     stage: &Stage,
     pipeline_version: u32,
 ) -> Result<BTreeMap<String, String>, StoreError> {
-    Ok(code_files_in_listing(&listing(store, project, root)?, stage, pipeline_version))
+    Ok(code_files_in_listing(&list_snapshot_files(store, project, root)?, stage, pipeline_version))
 }
 
 /// Lists the files of a code snapshot.
-pub fn listing(
+pub fn list_snapshot_files(
     store: &BlobStore,
     project: &ProjectName,
     root: Digest,
@@ -141,17 +141,8 @@ pub fn code_files_in_listing(
     let reads_uv_settings = pipeline_version >= 2
         && requirements.as_ref().is_some_and(|requirements_path| !requirements_path.is_empty());
 
-    let mut builder = GlobSetBuilder::new();
-    for pattern in patterns {
-        // The pipeline file has been validated. A pattern that does not parse matches nothing.
-        if let Ok(glob) = Glob::new(pattern) {
-            builder.add(glob);
-        }
-        if let Ok(glob) = Glob::new(&format!("{}/**", pattern.trim_end_matches('/'))) {
-            builder.add(glob);
-        }
-    }
-    let globs = builder.build().unwrap_or_else(|_| globset::GlobSet::empty());
+    // The pipeline file has been validated, so the patterns compile.
+    let globs = PathPatterns::lenient(PatternDialect::Code, patterns);
 
     files
         .iter()
@@ -161,7 +152,7 @@ pub fn code_files_in_listing(
             // variables, outputs) are separate components.
             let is_pipeline_file = path == "runyard.yaml" || path.ends_with(".runyard.yaml");
             patterns.is_empty() && !is_pipeline_file
-                || globs.is_match(path)
+                || globs.matches(path)
                 || reads_uv_settings && path.rsplit('/').next() == Some("uv.toml")
                 || requirements.as_deref().is_some_and(|requirements_path| {
                     may_affect_requirements(requirements_path, path)
@@ -272,7 +263,7 @@ pub fn components(
                 continue;
             }
             ResolvedSource::Tree(root) => format!("{root} at {:?}", input.at),
-            ResolvedSource::Mount { path, digest, found } => {
+            ResolvedSource::Mount { path, digest, fingerprint: found } => {
                 let fingerprint = found
                     .map_or_else(|| UNKNOWN_FINGERPRINT.to_owned(), |digest| digest.to_string());
                 mount_value_prefix(path, *digest, &input.at) + &fingerprint
@@ -397,7 +388,7 @@ mod tests {
     fn cache_key_depends_on_mount_fingerprint() {
         let mount = |digest, found: Option<&str>| {
             let found = found.map(|text| Digest::of(text.as_bytes()));
-            with(vec![ResolvedSource::Mount { path: "/data".into(), digest, found }])
+            with(vec![ResolvedSource::Mount { path: "/data".into(), digest, fingerprint: found }])
         };
         let before = mount(false, Some("x"));
         assert_eq!(before.key(), mount(false, Some("x")).key());
@@ -410,14 +401,14 @@ mod tests {
         let input = |digest| ResolvedInput {
             name: "data".into(),
             from: "mount:/data".into(),
-            source: ResolvedSource::Mount { path: "/data".into(), digest, found: None },
+            source: ResolvedSource::Mount { path: "/data".into(), digest, fingerprint: None },
             at: Some("data/n=0".into()),
             folder: None,
             arch: None,
         };
-        assert_eq!(before.mounted(&input(false)), Some(Digest::of(b"x")));
-        assert_eq!(before.mounted(&input(true)), None, "it counts by something else now");
-        assert_eq!(mount(false, None).mounted(&input(false)), None);
+        assert_eq!(before.mount_fingerprint(&input(false)), Some(Digest::of(b"x")));
+        assert_eq!(before.mount_fingerprint(&input(true)), None, "it counts by something else now");
+        assert_eq!(mount(false, None).mount_fingerprint(&input(false)), None);
     }
 
     #[test]

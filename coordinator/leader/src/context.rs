@@ -10,7 +10,7 @@ use crate::soft_state::LeaderSoftState;
 /// The inputs to the leader's decisions other than the replicated state.
 pub trait LeaderContext {
     /// Returns the soft state that agents have reported.
-    fn live(&self) -> &LeaderSoftState;
+    fn soft_state(&self) -> &LeaderSoftState;
 
     /// Returns whether the project's store has the complete tree at `root`.
     ///

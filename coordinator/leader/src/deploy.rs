@@ -35,7 +35,7 @@ pub type ReadText<'a> = &'a dyn Fn(&Run, Digest, &str) -> Result<String, String>
 
 /// Returns the deployment commands that are due at `now` on the elapsed clock, and the delay in
 /// milliseconds until the next check. Each command must be proposed separately.
-pub fn deploy(
+pub fn deployment_commands(
     soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
@@ -53,7 +53,7 @@ pub fn deploy(
 
     for deployment in state.deployments.values() {
         commands.extend(follow_alias(state, deployment));
-        for revision in deployment.live() {
+        for revision in deployment.live_revisions() {
             let (command, wait_ms) = next_command(soft_state, now.0, state, deployment, revision);
             commands.extend(command);
             commands.extend(readiness::passed_checks(soft_state, state, deployment, revision));
@@ -90,7 +90,7 @@ fn follow_alias(state: &State, deployment: &Deployment) -> Option<Command> {
 
     // A restarted revision has no steps, but the next model must take those of the original.
     let original = if deployment.is_restart(serving) {
-        let mut specs = deployment.current().iter().rev().map(|revision| &revision.spec);
+        let mut specs = deployment.current_revisions().iter().rev().map(|revision| &revision.spec);
         specs.find(|spec| !spec.steps().is_empty() && spec.for_restart() == serving.spec)
     } else {
         None
@@ -114,7 +114,7 @@ fn follow_alias(state: &State, deployment: &Deployment) -> Option<Command> {
         changed_servers: Vec::new(),
     }));
     // The model may have been rolled back elsewhere since the alias was moved.
-    state.try_out(command.clone()).is_ok().then_some(command)
+    state.dry_run(command.clone()).is_ok().then_some(command)
 }
 
 /// Returns the command that creates the revision that a deploy stage requests.
@@ -154,7 +154,7 @@ fn start_deploy_stage(
             changed_servers: changed_servers(snapshots, state, run, spec.model_root),
             spec,
         }));
-        state.try_out(command.clone()).map_err(|refusal| refusal.to_string())?;
+        state.dry_run(command.clone()).map_err(|refusal| refusal.to_string())?;
         Ok(command)
     });
 

@@ -9,7 +9,7 @@ use runyard_state::State;
 use runyard_state::entity::{
     Attempt, PythonEnvironment, ResolvedSource, RevisionSpec, Run, Task, Worker, WorkerPhase,
 };
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, DurationMs, NodeName, Parent, STAGE_GRACE, WorkerKey};
 
 use crate::reports::convert;
@@ -37,12 +37,12 @@ pub(crate) fn desired_set(
         let Some((task, attempt)) = state.attempt(&key.attempt) else { continue };
         if let Some(stop) = &attempt.stop {
             // A preempted or evicted worker may save a checkpoint first.
-            let save_ms = if stop.given_back {
+            let save_ms = if stop.is_requeued {
                 state.stage_checkpoint_config(&key.attempt.task).map_or(0, |rule| rule.grace.0)
             } else {
                 0
             };
-            let has_failed = stop.cause == Cause::Error && !stop.given_back;
+            let has_failed = stop.cause == Cause::Error && !stop.is_requeued;
             let grace = if has_failed && attempt.workers.len() > 1 {
                 FAILED_GANG_GRACE
             } else {
@@ -51,7 +51,7 @@ pub(crate) fn desired_set(
             set.tombstones.push(wire::Tombstone {
                 project: key.attempt.task.project.to_string(),
                 key: key.to_string(),
-                reason: shortened(&stop.reason, REASON_BYTES_MAX),
+                reason: truncate_with_ellipsis(&stop.reason, REASON_BYTES_MAX),
                 index: stop.index,
                 grace_ms: save_ms.saturating_add(grace.0),
                 save_ms,
@@ -66,7 +66,7 @@ pub(crate) fn desired_set(
         set.tombstones.push(wire::Tombstone {
             project: key.attempt.task.project.to_string(),
             key: key.to_string(),
-            reason: shortened(&stop.reason, REASON_BYTES_MAX),
+            reason: truncate_with_ellipsis(&stop.reason, REASON_BYTES_MAX),
             index: stop.index,
             grace_ms: STAGE_GRACE.0,
             save_ms: 0,
@@ -84,7 +84,7 @@ pub(crate) fn desired_set(
 /// started are always included.
 ///
 /// Updates `sent_workers` to the workers in the set, and returns the number omitted.
-pub(crate) fn bound(
+pub(crate) fn limit_to_size(
     set: &mut wire::DesiredSet,
     sent_workers: &mut BTreeSet<(String, String)>,
     bytes_max: usize,
@@ -157,13 +157,13 @@ fn desired_worker(
         project: key.attempt.task.project.to_string(),
         key: key.to_string(),
         spec: Some(spec),
-        go: attempt.go,
+        go: attempt.may_start,
         master_addr: address(rank_zero),
         own_addr: if is_gang { address(worker) } else { String::new() },
         master_port: u32::from(rank_zero.port),
         started: worker.phase >= WorkerPhase::Running,
         after: attempt
-            .after
+            .predecessor
             .as_ref()
             .map(|predecessor| WorkerKey { attempt: predecessor.clone(), rank: 0 }.to_string())
             .unwrap_or_default(),
@@ -191,7 +191,7 @@ fn base_spec(task: &Task, attempt: &Attempt, key: &WorkerKey) -> wire::WorkerSpe
         rank: key.rank,
         nnodes: attempt.workers.len() as u32,
         env: (*task.env).clone(),
-        resources: Some(convert::resources(&task.resources)),
+        resources: Some(convert::resources_message(&task.resources)),
         devices,
         grace_ms: STAGE_GRACE.0,
         log_quota_bytes: LOG_QUOTA_BYTES,
@@ -251,7 +251,7 @@ fn stage_spec(
             };
             match &input.source {
                 ResolvedSource::Tree(root) => message.root = root.to_string(),
-                ResolvedSource::Mount { path, digest, found } => {
+                ResolvedSource::Mount { path, digest, fingerprint: found } => {
                     message.mount.clone_from(path);
                     message.mount_content = *digest;
                     if input.from.starts_with("dataset://") {
@@ -441,7 +441,7 @@ mod tests {
 
         let stop = |cause| {
             let (attempt, reason) = (attempt.clone(), "worker 0 ended".into());
-            Command::StopAttempt(StopAttempt { attempt, cause, reason, give_back: false })
+            Command::StopAttempt(StopAttempt { attempt, cause, reason, requeue: false })
         };
         for (cause, grace) in [(Cause::Error, FAILED_GANG_GRACE), (Cause::Cancelled, STAGE_GRACE)] {
             env.ok(stop(cause));
@@ -469,11 +469,11 @@ mod tests {
         };
         let mut told = BTreeSet::new();
         let mut first = set(0..50, 0);
-        assert_eq!(bound(&mut first, &mut told, MAX), 0);
+        assert_eq!(limit_to_size(&mut first, &mut told, MAX), 0);
         assert_eq!((first.workers.len(), told.len()), (50, 50));
 
         let mut full = set(0..3_000, 0);
-        let out = bound(&mut full, &mut told, MAX);
+        let out = limit_to_size(&mut full, &mut told, MAX);
         assert!(out > 2_800 && full.workers.len() + out == 3_000, "{out}");
         assert!(full.encoded_len() <= MAX, "{}", full.encoded_len());
         let named = told.clone();
@@ -485,13 +485,13 @@ mod tests {
         next.workers.rotate_left(1_000);
         next.workers[2_500].started = true;
         let running = next.workers[2_500].key.clone();
-        bound(&mut next, &mut told, MAX);
+        limit_to_size(&mut next, &mut told, MAX);
         let keys: BTreeSet<_> = next.workers.iter().map(|w| w.key.clone()).collect();
         assert!(named.iter().all(|(_, key)| keys.contains(key)), "one was left out");
         assert!(keys.contains(&running));
         // Once those workers are gone, omitted ones are sent.
         let mut later = set(2_000..2_050, 0);
-        assert_eq!(bound(&mut later, &mut told, MAX), 0);
+        assert_eq!(limit_to_size(&mut later, &mut told, MAX), 0);
         assert_eq!(later.workers.len(), 50);
     }
 }

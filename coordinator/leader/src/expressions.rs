@@ -36,7 +36,7 @@ impl TaskEnv<'_> {
     }
 
     fn run_value(&self, reference: &Reference) -> Option<Value> {
-        RunEnv::of(self.run).get(reference)
+        RunEnv::for_run(self.run).get(reference)
     }
 
     /// Returns a trial's value of a hyperparameter. If a condition left it out, that is the run's

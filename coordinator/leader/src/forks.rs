@@ -31,8 +31,8 @@ mod tests {
 
     use crate::desired_set::desired_set;
     use crate::old_agents::{FORK_REFUSAL, mark_old_agents, refuse_unstarted_workers};
-    use crate::scheduling::demands::demands;
-    use crate::scheduling::placement::{cluster, place};
+    use crate::scheduling::demands::ready_demands;
+    use crate::scheduling::placement::{cluster_snapshot, place_queued_tasks};
     use crate::{AgentCapabilities, LeaderSoftState};
 
     const FILE: &str =
@@ -82,7 +82,7 @@ mod tests {
         let placed = |cache_scopes| {
             let can = AgentCapabilities { cache_scopes, ..AgentCapabilities::default() };
             live.open_session(&node, mpsc::channel(1).0, can);
-            let commands = place(&live, &env.state, now).0.into_iter().flatten();
+            let commands = place_queued_tasks(&live, &env.state, now).0.into_iter().flatten();
             let placements = commands.flat_map(|command| match command {
                 Command::Place(placements) => placements,
                 _ => Vec::new(),
@@ -90,9 +90,9 @@ mod tests {
             placements.map(|placement| placement.task.to_string()).collect::<Vec<_>>()
         };
         assert_eq!(placed(false), ["p-3/a"]);
-        let mut fleet = cluster(&env.state);
+        let mut fleet = cluster_snapshot(&env.state);
         mark_old_agents(&live, &mut fleet);
-        let queue = demands(&env.state, now, usize::MAX).list;
+        let queue = ready_demands(&env.state, now, usize::MAX).demands;
         let plan = schedule(&fleet, &queue, &PassOptions::default());
         let reason = plan.waiting[0].reasons[0].reason.to_string();
         assert!(reason.contains("agent too old for a fork's run"), "{reason}");

@@ -55,7 +55,7 @@ pub fn commit_in_run<'a>(state: &'a State, run: &'a Run, requirement: &str) -> O
 ///
 /// # Errors
 /// Fails if a requirements file is not in the store, as may be the case for a plan.
-pub fn in_snapshot(
+pub fn unpinned_in_snapshot(
     store: &BlobStore,
     project: &ProjectName,
     files: &[CodeFile],
@@ -66,7 +66,7 @@ pub fn in_snapshot(
     let mut bytes_left = BYTES_MAX;
     let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).collect();
 
-    let keys = of_stage(stage, &paths, &mut |path| {
+    let keys = unpinned_in_stage(stage, &paths, &mut |path| {
         let mut bytes = Vec::new();
         for id in &files.iter().find(|file| file.path == path)?.chunks {
             let Some(chunk) = Digest::parse(id).ok().and_then(|id| source.chunk(&id).ok()) else {
@@ -107,7 +107,7 @@ pub fn version_1_warning(
 
     let mut seen = BTreeSet::new();
     pipeline.stages.iter().filter(|stage| seen.insert(requirements_file(stage))).find_map(|stage| {
-        let key = in_snapshot(store, project, files, stage).ok()?.pop_first()?;
+        let key = unpinned_in_snapshot(store, project, files, stage).ok()?.pop_first()?;
         Some(format!(
             "stage {}: cached results and environments are reused even if git+{} has moved; name a full \
              commit ID, or use `version: 2`, which resolves it in every run",
@@ -118,7 +118,7 @@ pub fn version_1_warning(
 }
 
 /// Returns the unpinned `URL@REF` keys. `paths` lists the snapshot, and `read` returns a file's text.
-fn of_stage(
+fn unpinned_in_stage(
     stage: &Stage,
     paths: &[&str],
     read: &mut dyn FnMut(&str) -> Option<String>,
@@ -128,7 +128,7 @@ fn of_stage(
     // pip resolves project paths against its working directory, which conda sets to the file's.
     let base = if is_conda { folder_of(&path) } else { "" };
 
-    let mut pending_files = vec![(joined("", &path), BTreeSet::new())];
+    let mut pending_files = vec![(resolve_path("", &path), BTreeSet::new())];
     let mut seen = BTreeSet::new();
     let mut keys = BTreeSet::new();
     let mut workspaces = UvWorkspaces::new(paths);
@@ -179,7 +179,7 @@ fn referenced_file(line: &str, folder: &str, base: &str) -> Option<(String, BTre
     };
 
     if let Some(file) = option_value(&["--requirement", "--constraint", "-r", "-c"]) {
-        return Some((joined(folder, file.trim_start_matches("file:")), BTreeSet::new()));
+        return Some((resolve_path(folder, file.trim_start_matches("file:")), BTreeSet::new()));
     }
 
     let is_path = !line.starts_with(['-', '#']) && (line.starts_with('.') || line.contains('/'));
@@ -188,7 +188,10 @@ fn referenced_file(line: &str, folder: &str, base: &str) -> Option<(String, BTre
         return None;
     }
     let path = project.split('[').next()?;
-    Some((joined(base, &format!("{path}/pyproject.toml")), pyproject::extras(&project).collect()))
+    Some((
+        resolve_path(base, &format!("{path}/pyproject.toml")),
+        pyproject::extras(&project).collect(),
+    ))
 }
 
 fn folder_of(path: &str) -> &str {
@@ -196,7 +199,7 @@ fn folder_of(path: &str) -> &str {
 }
 
 /// Resolves `path` against the snapshot's directory `folder`.
-pub(crate) fn joined(folder: &str, path: &str) -> String {
+pub(crate) fn resolve_path(folder: &str, path: &str) -> String {
     let mut parts = Vec::new();
     for part in folder.split('/').chain(path.split('/')) {
         match part {

@@ -31,7 +31,7 @@ struct GpuTrendSample {
 
 impl GpuTrends {
     /// Records an agent's report on all devices of its node.
-    pub(crate) fn take(&mut self, devices: &[Device]) {
+    pub(crate) fn record(&mut self, devices: &[Device]) {
         let assigned_devices = || devices.iter().filter(|device| !device.held_by.is_empty());
         self.0.retain(|uuid, _| assigned_devices().any(|device| device.uuid == *uuid));
 
@@ -66,7 +66,7 @@ impl GpuTrends {
     }
 
     /// Returns a device's samples under its current worker, oldest first.
-    pub(crate) fn of(&self, uuid: &str) -> Vec<DeviceSample> {
+    pub(crate) fn device_samples(&self, uuid: &str) -> Vec<DeviceSample> {
         let readings = self.0.get(uuid).into_iter().flat_map(|trend| &trend.readings);
         let samples = readings.map(|reading| DeviceSample {
             at_ms: reading.at_ms,
@@ -97,18 +97,22 @@ mod tests {
             ..Device::default()
         };
         let mut trends = GpuTrends::default();
-        (1..=600).for_each(|second| trends.take(&[told(second, "d-1/train.1:0")]));
-        let minute = trends.of("GPU-1");
+        (1..=600).for_each(|second| trends.record(&[told(second, "d-1/train.1:0")]));
+        let minute = trends.device_samples("GPU-1");
         assert_eq!(minute.len(), READINGS_MAX);
         assert_eq!(trends.0["GPU-1"].readings.capacity(), READINGS_MAX);
         assert!(minute.is_sorted_by_key(|sample| sample.at_ms));
         assert!(minute[0].power_watts.is_some_and(|watts| watts > 500.0), "{minute:?}");
-        trends.take(&[told(60, "d-1/train.1:0")]);
-        let newest = trends.of("GPU-1").pop().expect("a reading");
+        trends.record(&[told(60, "d-1/train.1:0")]);
+        let newest = trends.device_samples("GPU-1").pop().expect("a reading");
         assert_eq!(newest.at_ms, 60_000, "its clock was set back, and it is seen all the same");
-        trends.take(&[told(601, "d-2/train.1:0")]);
-        assert_eq!(trends.of("GPU-1").len(), 1, "what it did for others is not its own");
-        trends.take(&[told(602, "")]);
+        trends.record(&[told(601, "d-2/train.1:0")]);
+        assert_eq!(
+            trends.device_samples("GPU-1").len(),
+            1,
+            "what it did for others is not its own"
+        );
+        trends.record(&[told(602, "")]);
         assert!(trends.0.is_empty());
     }
 }

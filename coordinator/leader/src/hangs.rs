@@ -37,7 +37,7 @@ pub fn stalled_workers(
     let mut stalled = Vec::new();
     for (rank, worker) in (0..).zip(&attempt.workers) {
         let key = WorkerKey { attempt: key.clone(), rank };
-        let report = soft_state.worker(&key)?;
+        let report = soft_state.worker_report(&key)?;
         if report.result.as_ref().is_some_and(|result| result.succeeded) {
             continue;
         }
@@ -84,7 +84,9 @@ pub fn clear_resumed(soft_state: &LeaderSoftState, state: &State) -> Vec<Command
             watched_attempt(state, key).filter(|(_, attempt)| attempt.ongoing_hang().is_some());
         let worker_count = hung.map_or(0, |(_, attempt)| attempt.workers.len() as u32);
         (0..worker_count)
-            .filter_map(|rank| soft_state.worker(&WorkerKey { attempt: (*key).clone(), rank }))
+            .filter_map(|rank| {
+                soft_state.worker_report(&WorkerKey { attempt: (*key).clone(), rank })
+            })
             .any(|report| {
                 report.phase() == Phase::Running && report.progress() == Progress::Advancing
             })

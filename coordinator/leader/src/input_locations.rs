@@ -45,7 +45,7 @@ impl InputLocations {
     }
 
     /// Tells the most urgent `demands` which nodes have their inputs.
-    pub(crate) fn prefer(&self, state: &State, demands: &mut [Demand]) {
+    pub(crate) fn set_preferred_nodes(&self, state: &State, demands: &mut [Demand]) {
         if self.inputs.is_empty() {
             return;
         }
@@ -71,7 +71,9 @@ impl InputLocations {
                 && (distinct_preferences.len() < PREFERENCES_MAX
                     || distinct_preferences.contains(&preferred))
             {
-                stage_demands.iter_mut().for_each(|demand| demand.preferred.clone_from(&preferred));
+                stage_demands
+                    .iter_mut()
+                    .for_each(|demand| demand.cached_inputs.clone_from(&preferred));
                 distinct_preferences.insert(preferred);
             }
         }
@@ -86,7 +88,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::scheduling::placement::place;
+    use crate::scheduling::placement::place_queued_tasks;
     use crate::{AgentCapabilities, LeaderSoftState};
 
     #[test]
@@ -107,7 +109,7 @@ mod tests {
             );
             let reported = [(root.to_string(), 1 << 30)].into();
             live.record_large_inputs(&holder.parse().expect("a name"), &reported);
-            let entries = place(&live, &env.state, env.state.clock.elapsed).0;
+            let entries = place_queued_tasks(&live, &env.state, env.state.clock.elapsed).0;
             let Command::Place(placements) = &entries[0][0] else { panic!("{entries:?}") };
             assert_eq!(placements[0].workers[0].node.as_str(), holder);
         }

@@ -56,20 +56,22 @@ pub mod triggers;
 pub mod upgrade;
 
 pub use context::LeaderContext;
-pub use deploy::{ReadText, deploy};
-pub use liveness::{forget, monitor, unapplied_reports};
-pub use logs::{closable_lost_logs, missing, sealed};
-pub use membership::{allows_two, replaced_peers};
+pub use deploy::{ReadText, deployment_commands};
+pub use liveness::{liveness_commands, prune_reports, unapplied_reports};
+pub use logs::{check_seal_request, closable_lost_logs, workers_with_lost_logs};
+pub use membership::{allows_two_voters, replaced_peers};
 pub use push::PushState;
-pub use release::promotion;
-pub use reports::convert::{hello, resources as resources_message};
-pub use reports::ingest::{IngestedReports, ingest_reports, record_revision_reports, releases};
-pub use reports::orphans::{note as note_orphans, orphans_update};
+pub use release::gate_promotion;
+pub use reports::convert::{node_hello, resources_message};
+pub use reports::ingest::{
+    IngestedReports, ingest_reports, record_revision_reports, release_gang_workers,
+};
+pub use reports::orphans::{note_orphans, orphans_update};
 pub use requeue::Requeue;
-pub use resolve::{TaskReadiness, task_readiness, variables};
-pub use retention::{ArchiveBatch, RetentionPolicy, leaving};
-pub use scheduling::placement::place;
-pub use secrets::delivery::secrets_for;
+pub use resolve::{TaskReadiness, task_readiness, task_variables};
+pub use retention::{ArchiveBatch, RetentionPolicy, next_archive_batch};
+pub use scheduling::placement::place_queued_tasks;
+pub use secrets::delivery::secrets_for_worker;
 pub use secrets::store::set_secret;
-pub use session::admit;
+pub use session::check_may_open_session;
 pub use soft_state::{AgentCapabilities, LeaderSoftState};

@@ -27,7 +27,11 @@ const REVISIONS_SHOWN: u32 = 8;
 
 /// Returns the commands that follow from missed heartbeats and expired timeouts, at `now` on the
 /// state's elapsed clock.
-pub fn monitor(soft_state: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
+pub fn liveness_commands(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+) -> Vec<Command> {
     let mut commands = Vec::new();
     for node in state.nodes.values() {
         commands.extend(liveness_change(soft_state, now, node));
@@ -48,7 +52,7 @@ pub fn monitor(soft_state: &LeaderSoftState, state: &State, now: DurationMs) -> 
     }
 
     commands.extend(maintenance::due_commands(state, now));
-    commands.extend(drain::evict(soft_state, state, now));
+    commands.extend(drain::due_evictions(soft_state, state, now));
     commands.extend(stop_timed_out_gangs(state, now));
     commands.extend(upgrade::advance(soft_state, state, now));
     commands.extend(gangs::stop_gang_survivors(soft_state, state, now));
@@ -56,7 +60,7 @@ pub fn monitor(soft_state: &LeaderSoftState, state: &State, now: DurationMs) -> 
 }
 
 /// Drops worker and revision reports that are no longer needed.
-pub fn forget(soft_state: &LeaderSoftState, state: &State) {
+pub fn prune_reports(soft_state: &LeaderSoftState, state: &State) {
     // Keep the reports of an unknown attempt, which may be newer than this view.
     soft_state.retain_worker_reports(|key| {
         state.unsettled.contains(&key.attempt) || state.attempt(&key.attempt).is_none()
@@ -83,10 +87,10 @@ fn stop_timed_out_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = 
     state.unsettled.iter().filter_map(move |key| {
         let (_, attempt) = state.attempt(key)?;
         let is_preparing = attempt.outcome.is_none()
-            && !attempt.go
-            && attempt.after.is_none()
+            && !attempt.may_start
+            && attempt.predecessor.is_none()
             && attempt.stop.is_none();
-        let is_overdue = attempt.had_room(state.clock, now).0 > GANG_PREPARE_MS_MAX;
+        let is_overdue = attempt.allocation_time(state.clock, now).0 > GANG_PREPARE_MS_MAX;
 
         (is_preparing && is_overdue).then(|| {
             let reason = format!(
@@ -97,7 +101,7 @@ fn stop_timed_out_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = 
                 attempt: key.clone(),
                 cause: Cause::Error,
                 reason,
-                give_back: false,
+                requeue: false,
             })
         })
     })
@@ -115,18 +119,19 @@ pub fn unapplied_reports<'a>(
         let Some((_, attempt)) = state.attempt(key) else { continue };
         for (rank, worker) in attempt.workers.iter().enumerate() {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-            let Some(report) = soft_state.worker(&worker_key) else { continue };
+            let Some(report) = soft_state.worker_report(&worker_key) else { continue };
 
             let has_ended = report.phase >= Phase::Finished as i32 && attempt.outcome.is_none();
             let is_released =
                 report.phase == Phase::Released as i32 && worker.phase != WorkerPhase::Released;
             let has_advanced =
-                worker.wedged.is_none() && ingest::step(&report, worker.phase).is_some();
+                worker.wedged.is_none() && ingest::implied_step(&report, worker.phase).is_some();
             let has_device_fault =
                 !report.struck.is_empty() && attempt.outcome.is_none() && attempt.stop.is_none();
             let has_new_checkpoint =
                 checkpoints::has_new_checkpoint_info(state, &worker_key, attempt, &report);
-            let has_idle_change = idle::follows(state, &worker_key, attempt, &report).is_some();
+            let has_idle_change =
+                idle::idle_status_command(state, &worker_key, attempt, &report).is_some();
 
             if has_ended
                 || is_released
@@ -197,7 +202,7 @@ fn lose_expired_attempts(
         // that marks the node unreachable is being written.
         Some(lease) => {
             let is_recorded =
-                state.attempt(&key.attempt).is_none_or(|(_, attempt)| attempt.lease_over);
+                state.attempt(&key.attempt).is_none_or(|(_, attempt)| attempt.is_lease_expired);
             !is_recorded && unreachable_ms.min(silent_ms) >= lease.0
         }
         None => {
@@ -258,7 +263,7 @@ fn unreachable_for(node: &Node, timeouts: NodeTimeouts, now: DurationMs) -> u64 
 /// is no longer active.
 fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<u64> {
     let (task, attempt) = state.attempt(&key.attempt)?;
-    if attempt.outcome.is_some() || attempt.number != task.newest() {
+    if attempt.outcome.is_some() || attempt.number != task.newest_attempt_number() {
         return None;
     }
 
@@ -270,7 +275,7 @@ fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<
         Parent::Revision { .. } => None,
     };
 
-    let age = attempt.had_room(state.clock, state.clock.elapsed).0;
+    let age = attempt.allocation_time(state.clock, state.clock.elapsed).0;
     let default = if age < OLD_ATTEMPT_MS { timeouts.lost_ms() } else { OLD_LOST_AFTER_MS };
     Some(stage_limit.map_or(default, |limit| limit.0))
 }
@@ -304,8 +309,8 @@ mod tests {
     /// Applies the decisions of a leader that has had no heartbeat for `silent_ms`. Returns the liveness of `n1`, and
     /// whether its attempt was given up.
     fn decide(env: &mut StateFixture, timeouts: NodeTimeouts, silent_ms: u64) -> (Liveness, bool) {
-        let soft_state = LeaderSoftState::by(move || silent_ms).with_timeouts(timeouts);
-        let commands = monitor(&soft_state, &env.state, env.state.clock.elapsed);
+        let soft_state = LeaderSoftState::with_clock(move || silent_ms).with_timeouts(timeouts);
+        let commands = liveness_commands(&soft_state, &env.state, env.state.clock.elapsed);
         let gave_up = commands.iter().any(|command| matches!(command, Command::LoseAttempt(_)));
         for command in commands {
             env.ok(command);
@@ -441,7 +446,7 @@ mod tests {
         let mut env = StateFixture::new();
         env.node("n1", &[]);
         let node = &env.state.nodes[&"n1".parse::<NodeName>().expect("a name")];
-        let soft_state = LeaderSoftState::by(|| 10 * UNREACHABLE_MS);
+        let soft_state = LeaderSoftState::with_clock(|| 10 * UNREACHABLE_MS);
         let judged = || liveness_change(&soft_state, env.state.clock.elapsed, node);
         assert!(judged().is_some(), "it was never heard");
         soft_state.record_hello(&node.name);

@@ -11,7 +11,7 @@ use tonic::Status;
 
 /// Returns the released workers of `node` whose logs are incomplete and that are not in `on_agent`, the
 /// set that the agent still has.
-pub fn missing(
+pub fn workers_with_lost_logs(
     state: &State,
     node: &NodeName,
     on_agent: &BTreeSet<WorkerKey>,
@@ -58,7 +58,7 @@ fn has_open_log(worker: &Worker) -> bool {
 ///
 /// # Errors
 /// Fails if the worker does not exist or is on another node.
-pub fn sealed<'a>(
+pub fn check_seal_request<'a>(
     state: &'a State,
     node: &NodeName,
     key: &WorkerKey,

@@ -6,7 +6,7 @@ use runyard_state::{RemovePeer, State};
 
 /// Returns whether the cluster may have two voters, although it then tolerates the loss of neither.
 /// That is allowed if an admin has opted in, or if the only voter is about to leave.
-pub fn allows_two(state: &State, members: &Members) -> bool {
+pub fn allows_two_voters(state: &State, members: &Members) -> bool {
     let is_leaving = |peer: &Peer| {
         peer.removed
             || peer.replacement.as_ref().is_some_and(|replacement| replacement.by.is_some())
@@ -15,7 +15,7 @@ pub fn allows_two(state: &State, members: &Members) -> bool {
         [id] => state.peers.get(id),
         _ => None,
     };
-    state.settings.allows_two || sole_voter.is_some_and(is_leaving)
+    state.settings.allows_two_voters || sole_voter.is_some_and(is_leaving)
 }
 
 /// Returns each replacement coordinator that has joined, with the command that removes the peer it

@@ -12,5 +12,6 @@ pub use consumers::StageOutlooks;
 pub(crate) use credentials::credential_names;
 pub(crate) use inputs::{commit_variables, hub_snapshot, prepared_source, unprepared_reason};
 pub use steps::{
-    PreparationReadiness, PreparationWork, keep_recorded, preparation_readiness, same_fetch,
+    PreparationReadiness, PreparationWork, preparation_readiness, restore_recorded_results,
+    task_with_same_fetch,
 };

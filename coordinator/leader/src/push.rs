@@ -33,13 +33,13 @@ pub struct PushState {
     sent_workers: BTreeSet<(String, String)>,
     drains: ReplicaDrains,
     /// When to check again for a delayed update: one that only removes workers, or a replica's stop.
-    pub held_ms: Option<u64>,
+    pub recheck_at_ms: Option<u64>,
 }
 
 impl PushState {
     /// Returns the desired set to send to the node now, or `None` if there is nothing to send.
     /// `now_ms` must come from a monotonic clock.
-    pub fn next(
+    pub fn next_update(
         &mut self,
         soft_state: &LeaderSoftState,
         view: &StateView,
@@ -49,25 +49,25 @@ impl PushState {
     ) -> Option<DesiredSet> {
         let inputs = DesiredSetInputs::for_node(&view.state, node);
         if inputs == self.last_inputs && inputs.is_some() {
-            self.held_ms = None;
+            self.recheck_at_ms = None;
             return None;
         }
 
         let current_and_last = inputs.as_ref().zip(self.last_inputs.as_ref());
         let only_removes =
             current_and_last.is_some_and(|(inputs, before)| inputs.only_removes_workers(before));
-        if only_removes && *self.held_ms.get_or_insert(now_ms + REMOVAL_DELAY_MS) > now_ms {
+        if only_removes && *self.recheck_at_ms.get_or_insert(now_ms + REMOVAL_DELAY_MS) > now_ms {
             // Check again at the next state change or at `held_ms`.
             return None;
         }
 
-        self.held_ms = None;
+        self.recheck_at_ms = None;
         self.last_inputs = inputs;
         let mut set = desired_set::desired_set(&view.state, view.index, generation, node);
         if self.drains.withhold(&mut set, soft_state, &view.state, node, now_ms) {
-            self.held_ms = Some(now_ms + DRAIN_POLL_MS);
+            self.recheck_at_ms = Some(now_ms + DRAIN_POLL_MS);
         }
-        let omitted = desired_set::bound(&mut set, &mut self.sent_workers, SET_BYTES_MAX);
+        let omitted = desired_set::limit_to_size(&mut set, &mut self.sent_workers, SET_BYTES_MAX);
         if omitted > 0 {
             tracing::debug!(%node, left_out = omitted, "node's desired set reached its size limit; deferring the rest");
         }

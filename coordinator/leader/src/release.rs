@@ -5,6 +5,6 @@ mod promotion;
 mod snapshots;
 mod sources;
 
-pub use promotion::promotion;
+pub use promotion::gate_promotion;
 pub use snapshots::{CodeSnapshots, NoSnapshots, SnapshotReader};
 pub use sources::{changed_servers, deploy_sources, gate_sources};

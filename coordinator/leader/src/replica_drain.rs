@@ -71,7 +71,7 @@ fn stopping_replica(state: &State, key: &WorkerKey) -> Option<(String, u64)> {
 /// new leader first lets the gateways report. Those of release 0.1.0 never do.
 fn is_in_use(soft_state: &LeaderSoftState, state: &State, address: &str) -> bool {
     let is_new_leader = soft_state.age_ms() < RECONNECT_TIMEOUT_MS;
-    soft_state.serving(|memory| {
+    soft_state.with_serving_memory(|memory| {
         routes::gateways(state).any(|node| {
             let in_use = memory.replicas_in_use.get(&node.name);
             in_use.map_or(is_new_leader, |in_use| in_use.contains(address))

@@ -11,7 +11,7 @@ use runyard_state::entity::{
 };
 use runyard_types::{Name, StageName};
 
-use crate::preparation::keep_recorded;
+use crate::preparation::restore_recorded_results;
 use crate::stage_spec::visible_params;
 use crate::sweep::summarize_sweep;
 
@@ -59,7 +59,7 @@ pub fn reproducing_run(
         }
     }
 
-    keep_recorded(&mut pipeline, |stage| {
+    restore_recorded_results(&mut pipeline, |stage| {
         let task = state.result_task(run, stage)?;
         (task.state == TaskState::Succeeded).then(|| &*task.result)
     });

@@ -21,7 +21,7 @@ pub type ResolveFailure = (Cause, String);
 #[expect(clippy::large_enum_variant, reason = "it is returned and taken apart, never stored")]
 pub enum TaskReadiness {
     /// The task is resolved as given.
-    Is(Resolution),
+    Resolved(Resolution),
     /// The task runs with these inputs, unless its result is cached.
     Runs(Vec<ResolvedInput>),
 }
@@ -38,7 +38,7 @@ pub fn task_readiness(
 ) -> Result<TaskReadiness, (Cause, String)> {
     if let Some(reason) = &run.cancelled {
         let reason = reason.clone();
-        return Ok(TaskReadiness::Is(Resolution::Fail { cause: Cause::Cancelled, reason }));
+        return Ok(TaskReadiness::Resolved(Resolution::Fail { cause: Cause::Cancelled, reason }));
     }
 
     let env = TaskEnv { state, run, stage, task };
@@ -48,17 +48,17 @@ pub fn task_readiness(
         && task.trial().is_none()
         && let Some(reason) = skip_reason(run, stage, &env)?
     {
-        return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
+        return Ok(TaskReadiness::Resolved(Resolution::Skip { reason }));
     }
     if let (StageKind::Deploy(_), Some(reason)) = (&stage.kind, &run.policy.no_promote) {
         let reason = format!("deployment skipped: {reason}");
-        return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
+        return Ok(TaskReadiness::Resolved(Resolution::Skip { reason }));
     }
     if let Some(reason) = preparation::unprepared_reason(state, run, stage)? {
-        return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
+        return Ok(TaskReadiness::Resolved(Resolution::Skip { reason }));
     }
     if run.missing_approval(stage, task).is_some() {
-        return Ok(TaskReadiness::Is(Resolution::RequestApproval));
+        return Ok(TaskReadiness::Resolved(Resolution::RequestApproval));
     }
 
     let inputs = resolve_inputs(state, run, stage, task)?;
@@ -69,7 +69,7 @@ pub fn task_readiness(
         || git_requirements::are_pinned(run, stage)
         || is_sweep && inputs.iter().any(is_mount);
     if (is_sweep || stage_spec::runs_on_coordinator(stage)) && !needs_lookup {
-        return Ok(TaskReadiness::Is(Resolution::Begin { inputs }));
+        return Ok(TaskReadiness::Resolved(Resolution::Begin { inputs }));
     }
     Ok(TaskReadiness::Runs(inputs))
 }
@@ -78,7 +78,7 @@ pub fn task_readiness(
 ///
 /// # Errors
 /// Returns the cause and reason if a variable cannot be evaluated.
-pub fn variables(
+pub fn task_variables(
     state: &State,
     run: &Run,
     stage: &Stage,
@@ -170,14 +170,15 @@ fn resolve_inputs(
                 continue;
             }
             Source::BestTrial { stage: sweep, output } => {
-                let root = sweep_outputs::best(state, run, sweep, output);
+                let root = sweep_outputs::best_trial_output(state, run, sweep, output);
                 ResolvedSource::Tree(root.map_err(|reason| (Cause::Failure, reason))?)
             }
             Source::TopTrials { stage: sweep, count, output } => {
                 let target_path =
                     input.at.as_deref().map(|target_path| target_path.trim_end_matches('/'));
                 let folder = target_path.map_or_else(|| format!("inputs/{name}"), str::to_owned);
-                let parts = sweep_outputs::top(state, run, sweep, *count, output.as_ref());
+                let parts =
+                    sweep_outputs::top_trial_outputs(state, run, sweep, *count, output.as_ref());
                 let parts = parts.map_err(|reason| (Cause::Failure, reason))?;
                 resolved.extend(parts.into_iter().map(|(path, root)| ResolvedInput {
                     name: name.to_string(),
@@ -206,7 +207,7 @@ fn resolve_inputs(
                 return Err((Cause::Failure, reason));
             }
             Source::Mount { path, digest } => {
-                ResolvedSource::Mount { path: path.clone(), digest: *digest, found: None }
+                ResolvedSource::Mount { path: path.clone(), digest: *digest, fingerprint: None }
             }
             Source::Model(model) => {
                 let pinned = run.pin_for(&stage.name, &input.source);

@@ -35,7 +35,7 @@ pub struct ArchiveBatch {
     pub archive: Arc<Archive>,
     pub runs: Vec<(Arc<Run>, Vec<Arc<Task>>)>,
     /// A digest of these runs as they were when the batch was built.
-    pub copies: Digest,
+    pub runs_digest: Digest,
     events: Vec<Arc<Event>>,
     /// The batch covers all of the project's events up to this one, except those of deleted runs.
     pub events_to: EventNumber,
@@ -46,7 +46,7 @@ pub struct ArchiveBatch {
 
 impl ArchiveBatch {
     /// Returns the archive offset at which this batch starts.
-    pub fn begins(&self) -> u64 {
+    pub fn start_offset(&self) -> u64 {
         self.archive.end
     }
 
@@ -56,19 +56,19 @@ impl ArchiveBatch {
         ArchiveRuns {
             project: self.project.clone(),
             runs: self.runs.iter().map(|(run, _)| run.name.clone()).collect(),
-            copies: self.copies,
+            copied_digest: self.runs_digest,
             events_to: self.events_to,
             from: self.archive.end,
             to: written.end,
             manifest: written.manifest,
             replicas: replicas.map(|(replica, offset)| replica.command_entry(offset)).collect(),
-            behind: if self.supports_rewrite { self.archive.manifest } else { None },
+            base_manifest: if self.supports_rewrite { self.archive.manifest } else { None },
         }
     }
 
     /// Returns the records to write. Events come first, because a search for a run's events stops
     /// at the run's record.
-    pub fn parts(&self) -> impl Iterator<Item = ArchiveRecord> {
+    pub fn records(&self) -> impl Iterator<Item = ArchiveRecord> {
         let runs = self.runs.iter().flat_map(|(run, tasks)| {
             let tasks = tasks.iter().map(|task| ArchiveRecord::Task(Arc::clone(task)));
             std::iter::once(ArchiveRecord::Run(Arc::clone(run))).chain(tasks)
@@ -84,7 +84,7 @@ impl ArchiveBatch {
 
 /// Returns the next batch to archive. Returns `None` if the state is within its limits, or if only
 /// projects in `stuck_projects` have anything to archive.
-pub fn leaving(
+pub fn next_archive_batch(
     state: &State,
     stuck_projects: &BTreeSet<ProjectName>,
     policy: RetentionPolicy,
@@ -101,12 +101,13 @@ pub fn leaving(
 
     let has_excess_events =
         state.events.size() >= state.limits.events_kept as usize + policy.events_batch;
-    let is_archivable =
-        |event: &&Arc<Event>| !state.has_archived(event) && !stuck_projects.contains(&event.home());
+    let is_archivable = |event: &&Arc<Event>| {
+        !state.has_archived(event) && !stuck_projects.contains(&event.archive_project())
+    };
     let mut replicas = replicas::replicas_to_archive(state, stuck_projects);
     let project = match old_runs.first() {
         Some(run) => run.project.clone(),
-        None if has_excess_events => state.events.values().find(is_archivable)?.home(),
+        None if has_excess_events => state.events.values().find(is_archivable)?.archive_project(),
         None => replicas.first()?.project().clone(),
     };
     replicas.retain(|replica| *replica.project() == project);
@@ -115,7 +116,8 @@ pub fn leaving(
     let (index, position) = archive.events_to;
     // Take all pending events, because a run's events must be archived before the run or with it.
     let events = state.events.range((index, position.saturating_add(1))..).map(|(_, event)| event);
-    let mut events: Vec<_> = events.filter(|event| event.home() == project).cloned().collect();
+    let mut events: Vec<_> =
+        events.filter(|event| event.archive_project() == project).cloned().collect();
     let events_to = events.last().map_or(archive.events_to, |event| event.number);
     events.retain(|event| {
         let run = event.project.as_ref().zip(event.kind.run());
@@ -132,7 +134,7 @@ pub fn leaving(
         project,
         archive,
         runs,
-        copies,
+        runs_digest: copies,
         events,
         events_to,
         replicas,
@@ -167,7 +169,7 @@ fn oldest_archivable_runs(state: &State, tasks: usize) -> Vec<&Arc<Run>> {
         if remaining_tasks == 0 {
             break;
         }
-        if state.may_leave(run) {
+        if state.is_run_archivable(run) {
             remaining_tasks = remaining_tasks.saturating_sub(state.tasks_of(run).count());
             selected.push(run);
         }

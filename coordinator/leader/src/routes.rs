@@ -32,14 +32,19 @@ pub fn check_gateways_support(state: &State, feature: &str) -> Result<(), String
 pub(crate) fn routes(state: &State) -> Vec<wire::Route> {
     let gateway_count = gateways(state).count() as u32;
     let routed = state.deployments.values().filter(|deployment| {
-        deployment.current().last().is_some_and(|newest| newest.spec.protocol != Protocol::None)
+        deployment
+            .current_revisions()
+            .last()
+            .is_some_and(|newest| newest.spec.protocol != Protocol::None)
     });
     routed.map(|deployment| route(state, deployment, gateway_count)).collect()
 }
 
 fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Route {
-    let serving =
-        deployment.serving.or(deployment.made_room).and_then(|number| deployment.revision(number));
+    let serving = deployment
+        .serving
+        .or(deployment.stopped_for_capacity)
+        .and_then(|number| deployment.revision(number));
     let keys = deployment.keys.iter().flatten().map(|(name, key)| wire::RouteKey {
         name: name.to_string(),
         digest: key.hash.to_string(),
@@ -51,7 +56,7 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
         project: deployment.project.to_string(),
         deployment: deployment.name.to_string(),
         revisions: deployment
-            .live()
+            .live_revisions()
             .map(|revision| route_revision(state, deployment, revision))
             .collect(),
         latch: deployment.latch,
@@ -70,13 +75,13 @@ fn route_revision(
     revision: &Revision,
 ) -> wire::RouteRevision {
     // A revision is compared with the one that served before it, not with one that was rolled back.
-    let mut predecessors = deployment.current().iter().rev().filter(|predecessor| {
+    let mut predecessors = deployment.current_revisions().iter().rev().filter(|predecessor| {
         predecessor.number < revision.number && predecessor.state.has_served()
     });
     let last_with_requests = predecessors.clone().find(|predecessor| predecessor.requests > 0);
     // Skip a baseline that is being rolled back: its replacement is meant to behave differently.
     let baseline = predecessors.next().filter(|predecessor| {
-        deployment.leaving != Some(predecessor.number) && !deployment.is_restart(revision)
+        deployment.rolling_back_from != Some(predecessor.number) && !deployment.is_restart(revision)
     });
 
     let spec = &revision.spec;

@@ -10,7 +10,7 @@ use crate::soft_state::RevisionKey;
 ///
 /// # Errors
 /// Fails if the node has acted on a later generation or log index than this cluster has.
-pub fn admit(
+pub fn check_may_open_session(
     node: &NodeName,
     hello: &Hello,
     generation: u64,

@@ -73,11 +73,11 @@ impl Default for LeaderSoftState {
 impl LeaderSoftState {
     pub fn new() -> Self {
         let started = Instant::now();
-        Self::by(move || started.elapsed().as_millis() as u64)
+        Self::with_clock(move || started.elapsed().as_millis() as u64)
     }
 
     /// Creates soft state with a custom clock. `age_ms` must be monotonic.
-    pub fn by(age_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+    pub fn with_clock(age_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         let age = LeaderClock(Box::new(age_ms));
         let timeouts = NodeTimeouts::DEFAULT;
         Self { inner: Mutex::default(), age, timeouts, reports: watch::Sender::new(0) }
@@ -103,7 +103,7 @@ impl LeaderSoftState {
     }
 
     /// Forgets a node that was removed from the cluster.
-    pub fn forget(&self, node: &NodeName) {
+    pub fn remove_node(&self, node: &NodeName) {
         self.with_inner(|inner| {
             inner.connections.remove(node);
             inner.orphans.remove(node);
@@ -123,7 +123,7 @@ impl LeaderSoftState {
 
     /// Makes `demands` prefer the nodes that have their large inputs.
     pub(crate) fn prefer_input_nodes(&self, state: &State, demands: &mut [Demand]) {
-        self.with_inner(|inner| inner.input_locations.prefer(state, demands));
+        self.with_inner(|inner| inner.input_locations.set_preferred_nodes(state, demands));
     }
 
     pub(crate) fn queue_memory(&self) -> QueueMemory {

@@ -23,10 +23,10 @@ pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String>
         .iter()
         .filter_map(|(name, value)| Some((Name::new(name).ok()?, value.clone())))
         .filter(|(name, _)| {
-            mentions(stage, name)
+            mentions_param(stage, name)
                 || run.readers.get(name).is_some_and(|readers| readers.contains(&stage.name))
                 || run.policy.reproduces.is_none()
-                    && !run.pipeline.stages.iter().any(|any_stage| mentions(any_stage, name))
+                    && !run.pipeline.stages.iter().any(|any_stage| mentions_param(any_stage, name))
         })
         .collect()
 }
@@ -43,8 +43,8 @@ pub fn retain_params_of(
         let Ok(name) = Name::new(name) else { return true };
         let reads =
             |stage: &Stage| readers.get(&name).is_some_and(|stages| stages.contains(&stage.name));
-        full.stages.iter().all(|stage| !mentions(stage, &name))
-            || selected.stages.iter().any(|stage| mentions(stage, &name) || reads(stage))
+        full.stages.iter().all(|stage| !mentions_param(stage, &name))
+            || selected.stages.iter().any(|stage| mentions_param(stage, &name) || reads(stage))
     });
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn set_metric_sources(state: &State, spec: &mut WorkerSpec) {
 }
 
 /// Returns whether the stage's definition in the pipeline file references the parameter.
-pub fn mentions(stage: &Stage, name: &Name) -> bool {
+pub fn mentions_param(stage: &Stage, name: &Name) -> bool {
     if stage.args.is_some() {
         return true;
     }
@@ -105,11 +105,11 @@ pub fn mentions(stage: &Stage, name: &Name) -> bool {
         .into_iter()
         .flatten()
         .chain(stage.env.values().map(String::as_str))
-        .any(|text| names(text, &variable) || text.contains(&field))
+        .any(|text| contains_word(text, &variable) || text.contains(&field))
 }
 
 /// Returns whether `text` contains `word` as a whole word.
-pub fn names(text: &str, word: &str) -> bool {
+pub fn contains_word(text: &str, word: &str) -> bool {
     let is_word_char = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
     text.match_indices(word).any(|(start, _)| {
         !is_word_char(text[..start].chars().next_back())
@@ -214,7 +214,7 @@ pub fn runs_on_coordinator(stage: &Stage) -> bool {
 mod tests {
     use std::process::Command;
 
-    use super::{names, torchrun_argv};
+    use super::{contains_word, torchrun_argv};
 
     #[test]
     fn missing_torchrun_logs_a_remedy() {
@@ -228,8 +228,8 @@ mod tests {
 
     #[test]
     fn variable_reference_matches_whole_words_only() {
-        assert!(names("train --lr $RUNYARD_PARAM_LR", "RUNYARD_PARAM_LR"));
-        assert!(names("${RUNYARD_PARAM_LR}", "RUNYARD_PARAM_LR"));
-        assert!(!names("$RUNYARD_PARAM_LR_MAX", "RUNYARD_PARAM_LR"));
+        assert!(contains_word("train --lr $RUNYARD_PARAM_LR", "RUNYARD_PARAM_LR"));
+        assert!(contains_word("${RUNYARD_PARAM_LR}", "RUNYARD_PARAM_LR"));
+        assert!(!contains_word("$RUNYARD_PARAM_LR_MAX", "RUNYARD_PARAM_LR"));
     }
 }

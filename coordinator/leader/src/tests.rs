@@ -13,12 +13,12 @@ use runyard_types::{Digest, NodeName, Uid, encode};
 use tokio::sync::mpsc;
 
 use crate::content_key::{CacheKeyInputs, code_files_in_listing, components};
-use crate::deploy::deploy;
+use crate::deploy::deployment_commands;
 use crate::desired_set::desired_set;
 use crate::old_agents::{PIPELINE_REFUSAL, mark_old_agents, refuse_unstarted_workers};
 use crate::release::NoSnapshots;
-use crate::scheduling::demands::demands;
-use crate::scheduling::placement::cluster;
+use crate::scheduling::demands::ready_demands;
+use crate::scheduling::placement::cluster_snapshot;
 use crate::{AgentCapabilities, LeaderSoftState};
 
 /// The keys that a version 1 stage can have, but release 0.1.0 lacks.
@@ -115,13 +115,13 @@ fn new_features_need_a_finalized_state_and_a_new_agent() {
 
         env.queue("p-1/a", Vec::new());
         let plan = |new_pipelines| {
-            let (live, mut fleet) = (LeaderSoftState::new(), cluster(&env.state));
+            let (live, mut fleet) = (LeaderSoftState::new(), cluster_snapshot(&env.state));
             for name in ["n1", "n2"] {
                 let can = AgentCapabilities { new_pipelines, ..AgentCapabilities::default() };
                 live.open_session(&node(name), mpsc::channel(1).0, can);
             }
             mark_old_agents(&live, &mut fleet);
-            let queue = demands(&env.state, env.state.clock.elapsed, usize::MAX).list;
+            let queue = ready_demands(&env.state, env.state.clock.elapsed, usize::MAX).demands;
             schedule(&fleet, &queue, &PassOptions::default())
         };
         let reason = plan(false).waiting[0].reasons[0].reason.to_string();
@@ -186,9 +186,9 @@ fn replicas_get_the_version_shell_and_commits_of_their_deploy_stage() {
     env.ok(Command::ResolveTasks(runyard_state::ResolveTasks { items }));
     let (live, now) = (LeaderSoftState::new(), env.state.clock.elapsed);
     let (mut commands, _) =
-        deploy(&live, &env.state, now, &|_, _, _| Ok(String::new()), &NoSnapshots);
+        deployment_commands(&live, &env.state, now, &|_, _, _| Ok(String::new()), &NoSnapshots);
     env.ok(commands.remove(0));
-    assert!(demands(&env.state, now, usize::MAX).list[0].needs_new_agent);
+    assert!(ready_demands(&env.state, now, usize::MAX).demands[0].needs_new_agent);
     env.place("digits@1/replica[0]", &["n1"]);
     let spec = first_spec(&desired_set(&env.state, 1, 1, &node("n1")));
     assert_eq!((spec.pipeline_version, &*spec.shell), (2, "zsh"));

@@ -5,7 +5,7 @@ mod tests;
 
 use runyard_state::entity::{Liveness, Node, NodeUpgrade, NodeUpgradeOrder, Upgrade, UpgradeState};
 use runyard_state::{Command, State, StepUpgrade, UpgradeStep};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::{DurationMs, NodeName};
 
 use crate::soft_state::LeaderSoftState;
@@ -42,7 +42,7 @@ pub(crate) fn advance(
 
     // Start the next batch only when the whole previous batch is healthy, because a faulty binary
     // may take a moment to show.
-    if upgrade.state == UpgradeState::Running && upgrade.moving().next().is_none() {
+    if upgrade.state == UpgradeState::Running && upgrade.upgrading_nodes().next().is_none() {
         steps.extend(next_batch(soft_state, state, upgrade));
     }
 
@@ -64,10 +64,10 @@ fn step_for_asked_node(
 ) -> Option<UpgradeStep> {
     let fail = |reason: String| Some(UpgradeStep::Fail { order: order.number, reason });
     let Some(node) = state.nodes.get(name) else { return fail("the node was removed".into()) };
-    match soft_state.upgrade(name).filter(|report| report.order == order.number) {
+    match soft_state.upgrade_report(name).filter(|report| report.order == order.number) {
         Some(report) if report.done => return Some(UpgradeStep::Settle { order: order.number }),
         Some(report) if !report.failed.is_empty() => {
-            return fail(shortened(&report.failed, 1_000));
+            return fail(truncate_with_ellipsis(&report.failed, 1_000));
         }
         _ => {}
     }
@@ -94,7 +94,7 @@ fn step_for_settling_node(
     now: DurationMs,
 ) -> Option<UpgradeStep> {
     let problem = match state.nodes.get(name) {
-        Some(node) => unhealthy_reason(node, order.ill),
+        Some(node) => unhealthy_reason(node, order.unhealthy_devices),
         None => Some("the node was removed".to_owned()),
     };
     let liveness_since = state.nodes.get(name).map_or(order.since, |node| node.liveness_since);

@@ -22,28 +22,28 @@ pub struct CaSet {
     /// The revision of the state's CA bundle, or 0 for the initial CA in the data directory.
     pub revision: u64,
     /// The CA that issues the coordinators' certificates.
-    pub shown: Ca,
+    pub current: Ca,
     /// The CA that is to replace the current one.
     pub next: Option<Ca>,
     /// The CA that the current one replaced.
-    pub last: Option<Ca>,
+    pub previous: Option<Ca>,
 }
 
 impl CaSet {
-    pub fn alone(ca: Ca) -> Self {
-        Self { revision: 0, shown: ca, next: None, last: None }
+    pub fn single(ca: Ca) -> Self {
+        Self { revision: 0, current: ca, next: None, previous: None }
     }
 
     /// Loads the CAs that were last persisted in `dir`, or returns `initial` alone if there are none.
-    pub fn kept(
+    pub fn load(
         dir: &Path,
         initial: Ca,
         cluster_id: &str,
         key: &EncryptionKey,
     ) -> Result<Self, CaSetError> {
         match directory::load_ca_bundle(dir)? {
-            Some(bundle) => Self::open(&bundle, cluster_id, key),
-            None => Ok(Self::alone(initial)),
+            Some(bundle) => Self::decrypt(&bundle, cluster_id, key),
+            None => Ok(Self::single(initial)),
         }
     }
 
@@ -51,7 +51,7 @@ impl CaSet {
     ///
     /// They are persisted in `dir` first. A client that sees this coordinator's new certificate may
     /// stop trusting the old CA, so the coordinator must not revert to the old one after a restart.
-    pub fn newer(
+    pub fn adopt_newer(
         &self,
         state: &State,
         dir: &Path,
@@ -59,7 +59,7 @@ impl CaSet {
         key: &EncryptionKey,
     ) -> Result<Option<Self>, CaSetError> {
         let Some(bundle) = self.newer_ca_bundle(state) else { return Ok(None) };
-        let newer = Self::open(bundle, cluster_id, key)?;
+        let newer = Self::decrypt(bundle, cluster_id, key)?;
         directory::save_ca_bundle(dir, bundle)?;
         Ok(Some(newer))
     }
@@ -70,41 +70,42 @@ impl CaSet {
         state.authorities.as_deref().filter(|bundle| bundle.revision > self.revision)
     }
 
-    pub(crate) fn open(
+    pub(crate) fn decrypt(
         bundle: &entity::CaBundle,
         cluster_id: &str,
         key: &EncryptionKey,
     ) -> Result<Self, CaSetError> {
         let decrypt = |stored: &entity::StoredCa| {
-            let key_der = key.open(cluster_id, &stored.key.0).ok_or(CaSetError::Sealed)?;
-            Ca::from_pem(&stored.certificates, &key_der).map_err(|_| CaSetError::Sealed)
+            let key_der =
+                key.decrypt(cluster_id, &stored.key.0).ok_or(CaSetError::CannotDecrypt)?;
+            Ca::from_pem(&stored.certificates, &key_der).map_err(|_| CaSetError::CannotDecrypt)
         };
 
         Ok(Self {
             revision: bundle.revision,
-            shown: decrypt(&bundle.shown)?,
+            current: decrypt(&bundle.active)?,
             next: bundle.next.as_ref().map(decrypt).transpose()?,
-            last: bundle.last.as_ref().map(decrypt).transpose()?,
+            previous: bundle.previous.as_ref().map(decrypt).transpose()?,
         })
     }
 
     /// Returns the newest CA, which issues agent certificates.
     pub fn newest(&self) -> &Ca {
-        self.next.as_ref().unwrap_or(&self.shown)
+        self.next.as_ref().unwrap_or(&self.current)
     }
 
     /// Returns all trusted CAs.
-    pub fn all(&self) -> impl Iterator<Item = &Ca> {
-        std::iter::once(&self.shown).chain(&self.next).chain(&self.last)
+    pub fn trusted(&self) -> impl Iterator<Item = &Ca> {
+        std::iter::once(&self.current).chain(&self.next).chain(&self.previous)
     }
 
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
-        self.all().map(|ca| ca.certificate().clone()).collect()
+        self.trusted().map(|ca| ca.certificate().clone()).collect()
     }
 
     /// Returns the sorted fingerprints of all trusted CAs.
     pub fn pins(&self) -> Vec<String> {
-        let mut pins: Vec<String> = self.all().map(|ca| ca.pin().to_string()).collect();
+        let mut pins: Vec<String> = self.trusted().map(|ca| ca.pin().to_string()).collect();
         pins.sort();
         pins
     }
@@ -113,7 +114,7 @@ impl CaSet {
     /// CA's name constraints forbid are omitted.
     pub fn issue_server(&self, hosts: &[String], now: SystemTime) -> Result<TlsIdentity, CaError> {
         let (permitted, forbidden): (Vec<_>, Vec<_>) =
-            hosts.iter().cloned().partition(|host| self.shown.permits(host, now));
+            hosts.iter().cloned().partition(|host| self.current.permits(host, now));
         for host in forbidden {
             tracing::warn!(
                 host,
@@ -122,13 +123,13 @@ impl CaSet {
             );
         }
 
-        let identity = self.shown.issue_server(&permitted, now)?;
+        let identity = self.current.issue_server(&permitted, now)?;
         Ok(TlsIdentity { client_roots: self.certificates(), ..identity })
     }
 
     /// Issues the certificate that this coordinator presents to other coordinators.
     pub fn issue_peer(&self, id: u64, now: SystemTime) -> Result<TlsIdentity, CaError> {
-        let identity = self.shown.issue_peer(id, now)?;
+        let identity = self.current.issue_peer(id, now)?;
         Ok(TlsIdentity { client_roots: self.certificates(), ..identity })
     }
 }

@@ -9,13 +9,13 @@ pub enum CaSetError {
         "cannot decrypt the private key of the cluster's CA with this coordinator's `sealing.key`; copy \
          that file from another coordinator, or replace this coordinator"
     )]
-    Sealed,
+    CannotDecrypt,
     #[error(
         "cannot obtain the cluster's current sealing key from this coordinator's `sealing.key`: it belongs \
          to another cluster, or is too many rotations old; copy that file from another coordinator and \
          restart this one, or replace this coordinator"
     )]
-    OtherKey,
+    WrongKey,
     #[error(transparent)]
-    Kept(#[from] InitError),
+    DataDir(#[from] InitError),
 }

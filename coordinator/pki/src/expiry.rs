@@ -32,12 +32,12 @@ pub fn expiring_cluster_certificates(
         remedy: "rotate the CA with `runyard cert rotate --authority`; see docs/guide/recover.md, \"Rotate the CA\"".into(),
     });
 
-    let unrenewed = identity.certificates.all().into_iter().filter_map(|(kind, status)| {
+    let unrenewed = identity.certificates.statuses().into_iter().filter_map(|(kind, status)| {
         Some(EndingCertificate {
             kind: kind.into(),
             name: String::new(),
             until_ms: status.until_ms,
-            remedy: format!("the coordinator failed to renew it: {}", status.trouble?),
+            remedy: format!("the coordinator failed to renew it: {}", status.renewal_error?),
         })
     });
     ca.into_iter().chain(unrenewed).collect()

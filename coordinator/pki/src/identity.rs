@@ -53,7 +53,7 @@ impl ClusterIdentity {
         match current.newer_ca_bundle(state) {
             Some(bundle) => {
                 let key = self.encryption_key_for_state(state)?;
-                CaSet::open(bundle, &self.id, &key).map(Arc::new)
+                CaSet::decrypt(bundle, &self.id, &key).map(Arc::new)
             }
             None => Ok(current),
         }
@@ -64,14 +64,14 @@ impl ClusterIdentity {
         &self,
         state: &State,
     ) -> Result<Arc<EncryptionKey>, CaSetError> {
-        self.sealer.key_of(&self.id, state)
+        self.key_store.key_for_state(&self.id, state)
     }
 
     /// Encrypts a CA's private key for storage in `state`.
-    pub fn seal(&self, state: &State, ca: &Ca) -> Result<entity::StoredCa, tonic::Status> {
+    pub fn encrypt_ca(&self, state: &State, ca: &Ca) -> Result<entity::StoredCa, tonic::Status> {
         let key = self.encryption_key_for_state(state);
         let key = key.map_err(|error| tonic::Status::internal(error_chain(&error)))?;
-        let encrypted = key.seal(&self.id, ca.key_der());
+        let encrypted = key.encrypt(&self.id, ca.key_der());
         let encrypted = encrypted.map_err(|error| tonic::Status::internal(error.to_string()))?;
         Ok(entity::StoredCa { certificates: ca.to_pem(), key: Ciphertext(encrypted) })
     }
@@ -84,7 +84,7 @@ pub struct ClusterIdentity {
     pub authorities: ArcSwap<CaSet>,
     /// The key that encrypts stored secrets and backups; see
     /// [`encryption_key_for_state`](Self::encryption_key_for_state).
-    pub sealer: EncryptionKeyStore,
+    pub key_store: EncryptionKeyStore,
     /// The cluster's ID.
     pub id: String,
     /// This coordinator's ID.
@@ -93,9 +93,9 @@ pub struct ClusterIdentity {
     /// The addresses at which users and agents reach this coordinator.
     pub addresses: Vec<String>,
     /// The URL of the web UI on this coordinator.
-    pub page: String,
+    pub web_url: String,
     /// The binary to run for computing a gate's statistics: this process's own executable.
-    pub program: PathBuf,
+    pub executable: PathBuf,
     pub started_ms: u64,
     /// The certificates that this coordinator has issued to itself.
     pub certificates: LocalCertificates,

@@ -26,7 +26,7 @@ impl EncryptionKeyStore {
 
     /// Returns the key that `state` uses, or a newer one. A new key is persisted before it is
     /// returned, because other persisted data may be encrypted with it.
-    pub fn key_of(
+    pub fn key_for_state(
         &self,
         cluster_id: &str,
         state: &State,
@@ -36,9 +36,10 @@ impl EncryptionKeyStore {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let (number, key) = &mut *current;
 
-        if let Some(keys) = state.sealing.as_deref().filter(|keys| keys.number > *number) {
-            let wrapped_keys = keys.handed_on.iter().map(|wrapped| wrapped.0.as_slice());
-            let newest = key.follow(cluster_id, wrapped_keys).ok_or(CaSetError::OtherKey)?;
+        if let Some(keys) = state.encryption_keys.as_deref().filter(|keys| keys.number > *number) {
+            let wrapped_keys = keys.wrapped_keys.iter().map(|wrapped| wrapped.0.as_slice());
+            let newest =
+                key.apply_rotations(cluster_id, wrapped_keys).ok_or(CaSetError::WrongKey)?;
             if newest != **key {
                 directory::save_encryption_key(&self.dir, &newest)?;
                 *key = newest.into();
@@ -60,16 +61,17 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = || folder.path().to_owned();
         let first = EncryptionKey::generate().expect("random bytes");
-        let (second, to_second) = first.replaced("group").expect("made");
-        let (third, to_third) = second.replaced("group").expect("made");
+        let (second, to_second) = first.rotate("group").expect("made");
+        let (third, to_third) = second.rotate("group").expect("made");
         let state = |number, handed_on: &[&Vec<u8>]| {
             let handed_on = handed_on.iter().map(|one| Ciphertext((*one).clone())).collect();
             let mut state = State::default();
-            state.sealing = Some(EncryptionKeyChain { number, handed_on }.into());
+            state.encryption_keys =
+                Some(EncryptionKeyChain { number, wrapped_keys: handed_on }.into());
             state
         };
         let sealer = EncryptionKeyStore::new(first.clone(), dir());
-        let key_of = |state: &State| sealer.key_of("group", state);
+        let key_of = |state: &State| sealer.key_for_state("group", state);
         assert_eq!(*key_of(&State::default()).expect("its own"), first);
         let now = state(2, &[&to_second, &to_third]);
         assert_eq!(*key_of(&now).expect("it is led there"), third);
@@ -80,8 +82,9 @@ mod tests {
 
         // After a restore the wrapped keys are gone, and they are not needed.
         let restored = EncryptionKeyStore::new(third.clone(), dir());
-        assert_eq!(*restored.key_of("group", &state(2, &[])).expect("its own"), third);
-        let late = EncryptionKeyStore::new(first, dir()).key_of("group", &state(2, &[&to_third]));
-        assert!(matches!(late, Err(CaSetError::OtherKey)), "{late:?}");
+        assert_eq!(*restored.key_for_state("group", &state(2, &[])).expect("its own"), third);
+        let late =
+            EncryptionKeyStore::new(first, dir()).key_for_state("group", &state(2, &[&to_third]));
+        assert!(matches!(late, Err(CaSetError::WrongKey)), "{late:?}");
     }
 }

@@ -34,18 +34,18 @@ pub struct CertificateStatus {
     /// Fingerprint of the certificate's key. The next two fields identify CAs in the same way.
     pub fingerprint: String,
     /// The issuing CA.
-    pub authority: String,
+    pub issuer: String,
     /// The CAs that are trusted where this certificate is presented.
     pub trusted: Vec<String>,
     /// The error, if a due or requested renewal failed.
-    pub trouble: Option<String>,
+    pub renewal_error: Option<String>,
     /// Number of renewal requests that this status covers.
-    pub answers: u64,
+    pub handled_requests: u64,
 }
 
 impl LocalCertificates {
     /// Records the expiry and renewal outcome of the certificate of this kind.
-    pub fn note(&self, kind: &'static str, status: CertificateStatus) {
+    pub fn record_status(&self, kind: &'static str, status: CertificateStatus) {
         self.0.send_modify(|state| drop(state.statuses.insert(kind, status)));
     }
 
@@ -53,7 +53,7 @@ impl LocalCertificates {
     ///
     /// # Cancel safety
     /// Cancel-safe: it only observes a watch channel.
-    pub async fn asked(&self, handled: u64) -> u64 {
+    pub async fn wait_for_renewal_request(&self, handled: u64) -> u64 {
         let mut changes = self.0.subscribe();
         // This cannot fail, because `self` owns the sender.
         changes
@@ -73,14 +73,14 @@ impl LocalCertificates {
         let requests = self.0.borrow().requests;
 
         let is_handled = |state: &LocalCertificatesState| {
-            state.statuses.values().all(|status| status.answers >= requests)
+            state.statuses.values().all(|status| status.handled_requests >= requests)
         };
         let result = timeout(RENEWAL_TIMEOUT, changes.wait_for(is_handled)).await;
         let Ok(Ok(state)) = result else {
             return Err(format!("timed out after {RENEWAL_TIMEOUT:?}; try again"));
         };
 
-        match state.statuses.values().find_map(|status| status.trouble.clone()) {
+        match state.statuses.values().find_map(|status| status.renewal_error.clone()) {
             Some(error) => Err(error),
             None => {
                 Ok(state.statuses.values().map(|status| status.until_ms).min().unwrap_or_default())
@@ -88,13 +88,13 @@ impl LocalCertificates {
         }
     }
 
-    pub fn all(&self) -> BTreeMap<&'static str, CertificateStatus> {
+    pub fn statuses(&self) -> BTreeMap<&'static str, CertificateStatus> {
         self.0.borrow().statuses.clone()
     }
 
     /// Returns the certificates that this coordinator presents, for a listing of all certificates.
-    pub fn shown(&self) -> ShownCertificates {
-        let statuses = self.all();
+    pub fn presented(&self) -> ShownCertificates {
+        let statuses = self.statuses();
         let mut trusted_sets = statuses.values().map(|status| status.trusted.clone());
         let mut trusted_everywhere = trusted_sets.next().unwrap_or_default();
         for trusted in trusted_sets {
@@ -105,7 +105,7 @@ impl LocalCertificates {
             kind: if kind == PEERS { "peer" } else { "coordinator" }.into(),
             fingerprint: status.fingerprint,
             until_ms: status.until_ms,
-            authority: status.authority,
+            authority: status.issuer,
             ..Certificate::default()
         };
         ShownCertificates {

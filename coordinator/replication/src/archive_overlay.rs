@@ -24,7 +24,7 @@ impl ArchivedRunOverlay {
     }
 
     /// Returns `view` with the missing run and replicas added.
-    pub(crate) fn on(&self, view: Arc<StateView>) -> Arc<StateView> {
+    pub(crate) fn apply_to(&self, view: Arc<StateView>) -> Arc<StateView> {
         let run = self.run.as_ref();
         let run = run.filter(|(run, _)| view.state.run(&run.project, &run.name).is_none());
         if run.is_none() && self.replicas.is_empty() {
@@ -61,10 +61,10 @@ impl ArchivedRunOverlay {
 /// since the archive was read; the replica is then shown without its archived attempts.
 fn merge_attempts(archived: &Task, current: Option<&Arc<Task>>) -> Option<Task> {
     let Some(current) = current else { return Some(archived.clone()) };
-    let last_archived = current.earlier.as_ref()?.attempts;
+    let last_archived = current.archived_attempts.as_ref()?.attempts;
     let last_index =
         archived.attempts.iter().position(|attempt| attempt.number == last_archived)?;
     let mut attempts = archived.attempts[..=last_index].to_vec();
     attempts.extend_from_slice(&current.attempts);
-    Some(Task { attempts, earlier: None, ..Task::clone(current) })
+    Some(Task { attempts, archived_attempts: None, ..Task::clone(current) })
 }

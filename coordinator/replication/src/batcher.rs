@@ -26,10 +26,10 @@ pub(crate) struct QueuedProposal {
     pub(crate) commands: Vec<Vec<u8>>,
     /// Whether the commands need an entry of their own, because a peer must be able to stop right
     /// after them.
-    pub(crate) is_alone: bool,
+    pub(crate) needs_own_entry: bool,
     /// The only Raft term in which the commands may enter the log, if they are bound to one.
     pub(crate) term: Option<u64>,
-    pub(crate) answer: oneshot::Sender<Result<Vec<ApplyResult>, ProposeError>>,
+    pub(crate) reply: oneshot::Sender<Result<Vec<ApplyResult>, ProposeError>>,
 }
 
 impl QueuedProposal {
@@ -56,7 +56,7 @@ impl ProposalBatcher {
 
     /// Enqueues a proposal. Returns `true` if it acquired an in-flight slot; the caller must then
     /// dequeue batches until one is empty. Fails with `Busy` if the queue is full.
-    pub(crate) fn add(&self, proposal: QueuedProposal) -> Result<bool, ProposeError> {
+    pub(crate) fn enqueue(&self, proposal: QueuedProposal) -> Result<bool, ProposeError> {
         let mut queue = self.queue();
         let bytes = proposal.bytes();
         let is_full = queue.waiting.len() >= WAITING_MAX || queue.bytes + bytes > WAITING_BYTES_MAX;
@@ -73,15 +73,15 @@ impl ProposalBatcher {
 
     /// Dequeues the proposals for the next entry, in order and up to `bytes_max` in total, although
     /// a single proposal may be larger. An empty result releases the in-flight slot.
-    pub(crate) fn next(&self, bytes_max: usize) -> Vec<QueuedProposal> {
+    pub(crate) fn next_batch(&self, bytes_max: usize) -> Vec<QueuedProposal> {
         let mut queue = self.queue();
         let mut batch = Vec::new();
         let mut free_bytes = bytes_max;
         while let Some(proposal) = queue.waiting.pop_front() {
             let bytes = proposal.bytes();
             let needs_new_entry = |last: &QueuedProposal| {
-                last.is_alone
-                    || proposal.is_alone
+                last.needs_own_entry
+                    || proposal.needs_own_entry
                     || last.term != proposal.term
                     || bytes > free_bytes
             };
@@ -92,7 +92,7 @@ impl ProposalBatcher {
 
             queue.bytes -= bytes;
             // Drop the proposal if its caller has gone, because the result could not be delivered.
-            if !proposal.answer.is_closed() {
+            if !proposal.reply.is_closed() {
                 free_bytes = free_bytes.saturating_sub(bytes);
                 batch.push(proposal);
             }
@@ -103,18 +103,22 @@ impl ProposalBatcher {
     }
 
     /// Fails all queued proposals with `error`.
-    pub(crate) fn refuse(&self, error: &ProposeError) {
+    pub(crate) fn fail_all(&self, error: &ProposeError) {
         let waiting = {
             let mut queue = self.queue();
             queue.bytes = 0;
             std::mem::take(&mut queue.waiting)
         };
-        answer(waiting.into(), Err(error.clone()));
+        send_results(waiting.into(), Err(error.clone()));
     }
 }
 
 /// Encodes one log entry with the commands of all `proposals`.
-pub(crate) fn entry(min_version: u32, at: EntryTimestamp, proposals: &[QueuedProposal]) -> Vec<u8> {
+pub(crate) fn encode_entry(
+    min_version: u32,
+    at: EntryTimestamp,
+    proposals: &[QueuedProposal],
+) -> Vec<u8> {
     let mut bytes = encode(&Entry { min_version, at, commands: Vec::new() });
     let commands = || proposals.iter().flat_map(|proposal| &proposal.commands);
     // Allocate exactly, because the entry stays in memory until every member has it.
@@ -130,7 +134,7 @@ pub(crate) fn entry(min_version: u32, at: EntryTimestamp, proposals: &[QueuedPro
 }
 
 /// Sends each caller the results of its own commands.
-pub(crate) fn answer(
+pub(crate) fn send_results(
     proposals: Vec<QueuedProposal>,
     result: Result<Vec<ApplyResult>, ProposeError>,
 ) {
@@ -140,12 +144,12 @@ pub(crate) fn answer(
             for proposal in proposals {
                 let results = applied.by_ref().take(proposal.commands.len()).collect();
                 // The caller may have gone, which is fine.
-                let _ = proposal.answer.send(Ok(results));
+                let _ = proposal.reply.send(Ok(results));
             }
         }
         Err(error) => {
             for proposal in proposals {
-                let _ = proposal.answer.send(Err(error.clone()));
+                let _ = proposal.reply.send(Err(error.clone()));
             }
         }
     }
@@ -167,7 +171,7 @@ mod tests {
     fn caller(ids: &[&str]) -> (QueuedProposal, Answer) {
         let (answer, receive) = oneshot::channel();
         let commands = ids.iter().map(|id| encode(&command(id))).collect();
-        (QueuedProposal { commands, is_alone: false, term: None, answer }, receive)
+        (QueuedProposal { commands, needs_own_entry: false, term: None, reply: answer }, receive)
     }
 
     #[test]
@@ -177,20 +181,20 @@ mod tests {
         let add = |answers: &mut Vec<Answer>, ids: &[&str]| {
             let (caller, answer) = caller(ids);
             answers.push(answer);
-            gather.add(caller).expect("there is room")
+            gather.enqueue(caller).expect("there is room")
         };
         assert!(add(&mut answers, &["a"]), "nobody waits alone");
-        assert_eq!(gather.next(1_000).len(), 1);
+        assert_eq!(gather.next_batch(1_000).len(), 1);
         assert!(add(&mut answers, &["b"]));
-        assert_eq!(gather.next(1_000).len(), 1);
+        assert_eq!(gather.next_batch(1_000).len(), 1);
         assert!(!add(&mut answers, &["c", "d"]));
         assert!(!add(&mut answers, &["gone"]));
         assert!(!add(&mut answers, &["e"]));
         drop(answers.remove(3));
 
-        let next = gather.next(1_000);
+        let next = gather.next_batch(1_000);
         let at = EntryTimestamp { wall: TimestampMs(7), delta: DurationMs(1) };
-        let read: Entry = decode("an entry", &entry(3, at, &next)).expect("it is one");
+        let read: Entry = decode("an entry", &encode_entry(3, at, &next)).expect("it is one");
         assert_eq!(
             read,
             Entry { min_version: 3, at, commands: ["c", "d", "e"].map(command).to_vec() }
@@ -199,11 +203,11 @@ mod tests {
             outcome: Ok(CommandReply::Version(version)),
             events: Vec::new(),
         };
-        answer(next, Ok(vec![applied(1), applied(2), applied(3)]));
+        send_results(next, Ok(vec![applied(1), applied(2), applied(3)]));
         let mut said = |number: usize| answers[number].try_recv().expect("answered").expect("done");
         assert_eq!((said(2), said(3)), (vec![applied(1), applied(2)], vec![applied(3)]));
 
-        assert!(gather.next(1_000).is_empty());
+        assert!(gather.next_batch(1_000).is_empty());
         assert!(add(&mut answers, &["f"]), "one is done");
     }
 
@@ -214,9 +218,11 @@ mod tests {
         for is_alone in [false, true, false, false] {
             let (caller, answer) = caller(&["a"]);
             answers.push(answer);
-            gather.add(QueuedProposal { is_alone, ..caller }).expect("there is room");
+            gather
+                .enqueue(QueuedProposal { needs_own_entry: is_alone, ..caller })
+                .expect("there is room");
         }
-        let lengths = [(); 4].map(|()| gather.next(1_000).len());
+        let lengths = [(); 4].map(|()| gather.next_batch(1_000).len());
         assert_eq!(lengths, [1, 1, 2, 0]);
     }
 
@@ -228,10 +234,10 @@ mod tests {
         for _ in 0..WAITING_MAX {
             let (caller, answer) = caller(&[&large]);
             answers.push(answer);
-            gather.add(caller).expect("there is room");
+            gather.enqueue(caller).expect("there is room");
         }
-        assert_eq!(gather.add(caller(&["more"]).0), Err(ProposeError::Busy));
-        assert_eq!(gather.next(1_500).len(), 2);
-        assert_eq!(gather.next(100).len(), 1, "one by itself goes in any case");
+        assert_eq!(gather.enqueue(caller(&["more"]).0), Err(ProposeError::Busy));
+        assert_eq!(gather.next_batch(1_500).len(), 2);
+        assert_eq!(gather.next_batch(100).len(), 1, "one by itself goes in any case");
     }
 }

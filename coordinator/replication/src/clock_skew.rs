@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 /// Maximum tolerated offset from the median of the other clocks.
-pub const OFF_MS_MAX: i64 = 5_000;
+pub const SKEW_MS_MAX: i64 = 5_000;
 /// Length of a sampling window. Any message may have been delayed, so the least delayed sample in
 /// the window is used.
 const WINDOW_MS: i64 = 2_000;
@@ -21,7 +21,7 @@ const EXPIRY_MS: i64 = 30_000;
 #[derive(Debug, Clone, Copy)]
 pub struct ClockReading {
     /// Monotonic time since this peer started.
-    pub steady_ms: i64,
+    pub monotonic_ms: i64,
     pub wall_ms: i64,
 }
 
@@ -49,9 +49,9 @@ struct PeerClockSample {
 impl PeerClockSample {
     /// Returns how far the other clock is ahead of this peer's.
     fn ahead_ms(&self, now: ClockReading) -> Option<i64> {
-        let is_fresh = now.steady_ms - self.window_start_ms < EXPIRY_MS;
+        let is_fresh = now.monotonic_ms - self.window_start_ms < EXPIRY_MS;
         let wall_at_zero_ms = self.wall_at_zero_ms.max(self.previous_estimate_ms?);
-        is_fresh.then_some(wall_at_zero_ms + now.steady_ms - now.wall_ms)
+        is_fresh.then_some(wall_at_zero_ms + now.monotonic_ms - now.wall_ms)
     }
 }
 
@@ -62,7 +62,7 @@ impl ClockSkewDetector {
 
     pub fn now(&self) -> ClockReading {
         let steady_ms = self.started.elapsed().as_millis() as i64;
-        ClockReading { steady_ms, wall_ms: runyard_support::wall_ms() as i64 }
+        ClockReading { monotonic_ms: steady_ms, wall_ms: runyard_support::wall_ms() as i64 }
     }
 
     fn samples(&self) -> MutexGuard<'_, BTreeMap<u64, PeerClockSample>> {
@@ -71,11 +71,11 @@ impl ClockSkewDetector {
 
     /// Records that a peer's clock read `wall_ms`, as reported by the peer itself or, unless
     /// `is_direct`, by the leader. Returns whether the skew should be evaluated again.
-    pub fn note(&self, peer: u64, wall_ms: u64, is_direct: bool, now: ClockReading) -> bool {
+    pub fn record(&self, peer: u64, wall_ms: u64, is_direct: bool, now: ClockReading) -> bool {
         // Older binaries send no clock reading.
         let Some(wall_ms) = i64::try_from(wall_ms).ok().filter(|ms| *ms > 0) else { return false };
-        let wall_at_zero_ms = wall_ms.saturating_sub(now.steady_ms);
-        let last_seen_ms = now.steady_ms;
+        let wall_at_zero_ms = wall_ms.saturating_sub(now.monotonic_ms);
+        let last_seen_ms = now.monotonic_ms;
         let new_sample = PeerClockSample {
             window_start_ms: last_seen_ms,
             wall_at_zero_ms,
@@ -87,7 +87,7 @@ impl ClockSkewDetector {
         let mut samples = self.samples();
         let sample = samples.entry(peer).or_insert(new_sample);
         sample.last_seen_ms = last_seen_ms;
-        let age_ms = now.steady_ms - sample.window_start_ms;
+        let age_ms = now.monotonic_ms - sample.window_start_ms;
 
         // Ignore the leader's relayed reading of a peer that reports directly, because it is older.
         if sample.is_direct && !is_direct && age_ms < EXPIRY_MS {
@@ -108,11 +108,11 @@ impl ClockSkewDetector {
     /// 30 seconds too low, because a leader keeps relaying a clock for that long.
     pub fn silence_ms(&self, peer: u64, now: ClockReading) -> u64 {
         let last_seen_ms = self.samples().get(&peer).map(|sample| sample.last_seen_ms);
-        (now.steady_ms - last_seen_ms.unwrap_or_default()).unsigned_abs()
+        (now.monotonic_ms - last_seen_ms.unwrap_or_default()).unsigned_abs()
     }
 
     /// Returns the current wall-clock estimates of the peers that report directly to this one.
-    pub fn direct(&self, now: ClockReading) -> Vec<(u64, u64)> {
+    pub fn direct_readings(&self, now: ClockReading) -> Vec<(u64, u64)> {
         let samples = self.samples();
         let direct = samples.iter().filter(|(_, sample)| sample.is_direct);
         direct
@@ -123,13 +123,13 @@ impl ClockSkewDetector {
 
     /// Returns how far this peer's clock is ahead of the others', if a majority of the voters show
     /// it to be wrong.
-    pub fn wrong(&self, voters: &[u64], now: ClockReading) -> Option<i64> {
+    pub fn own_skew_ms(&self, voters: &[u64], now: ClockReading) -> Option<i64> {
         let samples = self.samples();
         let offsets = voters.iter().filter_map(|peer| samples.get(peer)?.ahead_ms(now));
         let mut offsets: Vec<i64> = offsets.collect();
 
-        let slower_count = offsets.iter().filter(|ahead_ms| **ahead_ms < -OFF_MS_MAX).count();
-        let faster_count = offsets.iter().filter(|ahead_ms| **ahead_ms > OFF_MS_MAX).count();
+        let slower_count = offsets.iter().filter(|ahead_ms| **ahead_ms < -SKEW_MS_MAX).count();
+        let faster_count = offsets.iter().filter(|ahead_ms| **ahead_ms > SKEW_MS_MAX).count();
         let majority = voters.len() / 2 + 1;
         (slower_count >= majority || faster_count >= majority)
             .then(|| distance_from_median(0, &mut offsets))
@@ -188,7 +188,7 @@ mod tests {
     const START: i64 = 1_700_000_000_000;
 
     fn at(steady_ms: i64, jump: i64) -> ClockReading {
-        ClockReading { steady_ms, wall_ms: START + steady_ms + jump }
+        ClockReading { monotonic_ms: steady_ms, wall_ms: START + steady_ms + jump }
     }
 
     /// Feeds in ten seconds of samples from peers whose clocks are ahead of true time by the given
@@ -196,7 +196,7 @@ mod tests {
     fn hear(clocks: &ClockSkewDetector, from: i64, others: &[(u64, i64)]) {
         for ms in (from..from + 10_000).step_by(100) {
             for (peer, ahead) in others {
-                clocks.note(*peer, (START + ms + ahead) as u64, true, at(ms + 3, 0));
+                clocks.record(*peer, (START + ms + ahead) as u64, true, at(ms + 3, 0));
             }
         }
     }
@@ -220,7 +220,7 @@ mod tests {
             let clocks = ClockSkewDetector::new();
             hear(&clocks, 0, &others);
             let voters: Vec<u64> = (1..=voters).collect();
-            let said = clocks.wrong(&voters, at(10_000, 0));
+            let said = clocks.own_skew_ms(&voters, at(10_000, 0));
             assert_eq!(said.is_some(), wrong, "{voters:?} {others:?}: {said:?}");
         }
     }
@@ -231,10 +231,10 @@ mod tests {
         hear(&clocks, 0, &[(2, 0), (3, 0)]);
         let year = 365 * 24 * HOUR;
         for jump in [HOUR, -HOUR, 10 * year, -10 * year] {
-            let wrong = clocks.wrong(&[1, 2, 3], at(10_050, jump)).expect("it jumped");
+            let wrong = clocks.own_skew_ms(&[1, 2, 3], at(10_050, jump)).expect("it jumped");
             assert!((wrong - jump).abs() < 100, "{wrong} after {jump}");
         }
-        assert_eq!(clocks.wrong(&[1, 2, 3], at(10_050, 0)), None, "it is put right");
+        assert_eq!(clocks.own_skew_ms(&[1, 2, 3], at(10_050, 0)), None, "it is put right");
         let offsets = clocks.offsets(1, at(10_050, HOUR));
         assert!((offsets[&1] - HOUR).abs() < 100 && offsets[&2].abs() < 100, "{offsets:?}");
     }
@@ -245,13 +245,13 @@ mod tests {
         hear(&clocks, 0, &[(2, 0), (3, 0)]);
         // The process is paused for eight seconds and then reads the queued messages.
         for peer in [2, 3] {
-            clocks.note(peer, (START + 10_000) as u64, true, at(18_000, 0));
+            clocks.record(peer, (START + 10_000) as u64, true, at(18_000, 0));
         }
-        assert_eq!(clocks.wrong(&[1, 2, 3], at(18_001, 0)), None);
+        assert_eq!(clocks.own_skew_ms(&[1, 2, 3], at(18_001, 0)), None);
         hear(&clocks, 18_010, &[(2, 0), (3, 0)]);
-        assert_eq!(clocks.wrong(&[1, 2, 3], at(28_100, 0)), None);
+        assert_eq!(clocks.own_skew_ms(&[1, 2, 3], at(28_100, 0)), None);
         // A silent peer is eventually ignored.
-        assert_eq!(clocks.wrong(&[1, 2, 3], at(100_000, HOUR)), None);
+        assert_eq!(clocks.own_skew_ms(&[1, 2, 3], at(100_000, HOUR)), None);
         assert_eq!(clocks.silence_ms(2, at(100_000, 0)), 100_000 - 27_913);
         assert!(clocks.offsets(1, at(100_000, 0)).is_empty());
     }
@@ -260,14 +260,15 @@ mod tests {
     fn f21_relayed_clock_readings_are_used_only_without_direct_readings() {
         let clocks = ClockSkewDetector::new();
         for ms in (0..10_000).step_by(100) {
-            clocks.note(2, (START + ms + HOUR) as u64, true, at(ms, 0));
-            clocks.note(3, (START + ms + HOUR) as u64, false, at(ms, 0));
+            clocks.record(2, (START + ms + HOUR) as u64, true, at(ms, 0));
+            clocks.record(3, (START + ms + HOUR) as u64, false, at(ms, 0));
             // A stale relayed reading of a peer that reports directly.
-            clocks.note(2, START as u64, false, at(ms, 0));
+            clocks.record(2, START as u64, false, at(ms, 0));
         }
         let now = at(10_000, 0);
-        assert!(clocks.wrong(&[1, 2, 3], now).is_some());
-        let direct: Vec<u64> = clocks.direct(now).into_iter().map(|(peer, _)| peer).collect();
+        assert!(clocks.own_skew_ms(&[1, 2, 3], now).is_some());
+        let direct: Vec<u64> =
+            clocks.direct_readings(now).into_iter().map(|(peer, _)| peer).collect();
         assert_eq!(direct, [2]);
     }
 }

@@ -6,14 +6,13 @@ mod archive_overlay;
 mod archive_record;
 mod batcher;
 mod clock_skew;
-mod disk_reserve;
 mod in_flight;
 mod replicated_state;
 mod state_machine;
 
 pub use archive_overlay::ArchivedRunOverlay;
 pub use archive_record::{ArchiveRecord, ArchiveWriteResult};
-pub use clock_skew::{ClockReading, ClockSkewDetector, OFF_MS_MAX, describe_skew};
+pub use clock_skew::{ClockReading, ClockSkewDetector, SKEW_MS_MAX, describe_skew};
 pub use replicated_state::{ConsensusHandle, ProposalError, ReplicatedState};
 pub use state_machine::consistency_check::{ConsistencySnapshots, state_digest};
 pub use state_machine::{

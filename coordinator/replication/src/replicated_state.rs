@@ -17,7 +17,6 @@ use tokio::sync::{oneshot, watch};
 use crate::archive_overlay::ArchivedRunOverlay;
 use crate::batcher::{self, ProposalBatcher, QueuedProposal};
 use crate::clock_skew::{self, ClockSkewDetector};
-use crate::disk_reserve;
 use crate::in_flight::InFlightEntries;
 use crate::state_machine::consistency_check::ConsistencySnapshots;
 use crate::state_machine::{PublishedState, StateView};
@@ -34,7 +33,7 @@ const FULL_DISK_BATCH_BYTES_MAX: usize = 16 << 10;
 
 /// Encodes each command separately and splits the commands into groups that each fit in one log
 /// entry.
-fn entries(commands: &[Command]) -> Result<Vec<Vec<Vec<u8>>>, ProposalError> {
+fn split_into_entries(commands: &[Command]) -> Result<Vec<Vec<Vec<u8>>>, ProposalError> {
     let mut entries = Vec::new();
     let mut free_bytes = 0;
     for command in commands.iter().map(encode) {
@@ -70,7 +69,7 @@ pub enum ProposalError {
         dir.display(),
         if *reserve { "only changes that end work or release resources are accepted" } else { "the state is read-only" }
     )]
-    NoRoom { dir: PathBuf, reserve: bool },
+    DiskFull { dir: PathBuf, reserve: bool },
     /// This coordinator's clock is skewed, and would give the state a wrong time.
     #[error(
         "this coordinator's clock is {}, so it rejects changes and another coordinator should become \
@@ -152,7 +151,7 @@ impl ReplicatedState {
     }
 
     /// Returns a handle whose views include a run that may have been archived.
-    pub fn with(&self, overlay: ArchivedRunOverlay) -> Self {
+    pub fn with_overlay(&self, overlay: ArchivedRunOverlay) -> Self {
         Self { overlay: Some(Arc::new(overlay)), ..self.clone() }
     }
 
@@ -170,7 +169,7 @@ impl ReplicatedState {
     }
 
     /// Returns the histogram of the time taken to apply entries on this peer.
-    pub fn took(&self) -> Histogram {
+    pub fn apply_durations(&self) -> Histogram {
         self.published.apply_durations().clone()
     }
 
@@ -183,7 +182,7 @@ impl ReplicatedState {
         let view = self.published.view();
         self.overlay
             .as_ref()
-            .map_or_else(|| Arc::clone(&view), |overlay| overlay.on(Arc::clone(&view)))
+            .map_or_else(|| Arc::clone(&view), |overlay| overlay.apply_to(Arc::clone(&view)))
     }
 
     /// Returns a view that includes every write acknowledged before this call. On a
@@ -215,13 +214,13 @@ impl ReplicatedState {
         commands: Vec<Command>,
     ) -> Result<Vec<ApplyResult>, ProposalError> {
         let mut results = Vec::new();
-        let may_use_reserve = commands.iter().all(disk_reserve::may_use_wal_reserve);
+        let may_use_reserve = commands.iter().all(Command::may_use_wal_reserve);
         // `SetVersion` needs its own entry, because an older binary would apply the commands after
         // it differently.
         let needs_own_entry =
             commands.iter().any(|command| matches!(command, Command::SetVersion(_)));
 
-        for commands in entries(&commands)? {
+        for commands in split_into_entries(&commands)? {
             self.check_accepts_proposals(may_use_reserve)?;
             results.extend(self.propose_batched(commands, needs_own_entry).await?);
         }
@@ -238,8 +237,8 @@ impl ReplicatedState {
         }
 
         let clocks = self.clocks();
-        if let Some(skew_ms) = clocks.wrong(&status.members.voters, clocks.now()) {
-            self.consensus.hand_over();
+        if let Some(skew_ms) = clocks.own_skew_ms(&status.members.voters, clocks.now()) {
+            self.consensus.transfer_leadership();
             return Err(ProposalError::WrongClock { skew_ms });
         }
 
@@ -257,9 +256,8 @@ impl ReplicatedState {
         needs_own_entry: bool,
     ) -> Result<Vec<ApplyResult>, ProposalError> {
         let (reply, receiver) = oneshot::channel();
-        let proposal =
-            QueuedProposal { commands, is_alone: needs_own_entry, term: self.term, answer: reply };
-        if self.batcher.add(proposal).map_err(ProposalError::Propose)? {
+        let proposal = QueuedProposal { commands, needs_own_entry, term: self.term, reply };
+        if self.batcher.enqueue(proposal).map_err(ProposalError::Propose)? {
             self.clone().propose_next_batch();
         }
         receiver
@@ -278,22 +276,22 @@ impl ReplicatedState {
             _ => FULL_DISK_BATCH_BYTES_MAX,
         };
         let in_flight = self.in_flight.begin();
-        let proposals = self.batcher.next(bytes_max);
+        let proposals = self.batcher.next_batch(bytes_max);
         let Some(term) = proposals.first().map(|proposal| proposal.term) else { return };
 
         // Use the state's version, not this binary's: older binaries must be able to follow until
         // the operator finalizes the upgrade.
         let min_version = self.local_view().state.version;
-        let entry = batcher::entry(min_version, self.next_timestamp(), &proposals);
+        let entry = batcher::encode_entry(min_version, self.next_timestamp(), &proposals);
 
         let replicated = self.clone();
         let on_complete = move |result: Result<_, ProposeError>| {
             // Fail the whole queue now. Otherwise each entry would be rejected immediately,
             // recursively within the callback of the previous one.
             if let Err(error @ (ProposeError::Busy | ProposeError::Stopped)) = &result {
-                replicated.batcher.refuse(error);
+                replicated.batcher.fail_all(error);
             }
-            batcher::answer(proposals, result);
+            batcher::send_results(proposals, result);
             drop(in_flight);
             replicated.propose_next_batch();
         };
@@ -332,7 +330,7 @@ impl ReplicatedState {
     }
 
     /// Injects a fault: the next entry makes this peer's state diverge from the others'.
-    #[cfg(feature = "fault-injection")]
+    #[cfg(debug_assertions)]
     pub fn inject_divergence(&self) {
         self.published.should_diverge.store(true, std::sync::atomic::Ordering::Relaxed);
     }
@@ -347,11 +345,11 @@ impl ReplicatedState {
     pub fn detected_clock_skew(&self) -> Option<i64> {
         let members = self.consensus.status().members;
         let clocks = self.clocks();
-        clocks.wrong(&members.voters, clocks.now())
+        clocks.own_skew_ms(&members.voters, clocks.now())
     }
 
     fn disk_full_error(&self, reserve: bool) -> ProposalError {
-        ProposalError::NoRoom { dir: self.consensus.dir().to_owned(), reserve }
+        ProposalError::DiskFull { dir: self.consensus.dir().to_owned(), reserve }
     }
 
     /// Proposes one command.
@@ -400,20 +398,21 @@ mod tests {
 
     #[test]
     fn a37_commands_are_split_in_order_into_entries_within_size_limit() {
-        assert!(entries(&[]).expect("none").is_empty());
+        assert!(split_into_entries(&[]).expect("none").is_empty());
         let sizes = [10, 400_000, 500_000, 300_000, 900_000, 20];
-        let cut = entries(&sizes.map(command)).expect("each fits");
+        let cut = split_into_entries(&sizes.map(command)).expect("each fits");
         let lengths: Vec<usize> = cut.iter().map(Vec::len).collect();
         assert_eq!(lengths, [3, 1, 2]);
         assert_eq!(cut.concat(), sizes.map(|bytes| encode(&command(bytes))));
         for commands in cut {
             let at = EntryTimestamp { wall: TimestampMs(u64::MAX), delta: DurationMs(u64::MAX) };
             let answer = oneshot::channel().0;
-            let caller = QueuedProposal { commands, is_alone: false, term: None, answer };
-            let entry = batcher::entry(u32::MAX, at, &[caller]);
+            let caller =
+                QueuedProposal { commands, needs_own_entry: false, term: None, reply: answer };
+            let entry = batcher::encode_entry(u32::MAX, at, &[caller]);
             assert!(entry.len() <= ENTRY_BYTES_MAX, "{}", entry.len());
         }
-        let all = entries(&[command(1), command(ENTRY_BYTES_MAX)]);
+        let all = split_into_entries(&[command(1), command(ENTRY_BYTES_MAX)]);
         assert!(matches!(all, Err(ProposalError::TooLarge { .. })), "nothing is proposed");
     }
 }

@@ -49,7 +49,7 @@ pub struct PublishedState {
     pub(crate) consistency_snapshots: ConsistencySnapshots,
     pub(crate) clocks: Arc<ClockSkewDetector>,
     /// Set by tests: the next entry makes this peer's state diverge from the others'.
-    #[cfg(feature = "fault-injection")]
+    #[cfg(debug_assertions)]
     pub(crate) should_diverge: std::sync::atomic::AtomicBool,
 }
 
@@ -65,7 +65,7 @@ impl PublishedState {
             apply_durations: Mutex::new(Histogram::short()),
             consistency_snapshots: ConsistencySnapshots::new(),
             clocks: Arc::new(ClockSkewDetector::new()),
-            #[cfg(feature = "fault-injection")]
+            #[cfg(debug_assertions)]
             should_diverge: std::sync::atomic::AtomicBool::default(),
         })
     }
@@ -141,11 +141,8 @@ const DOWNGRADE_ADVICE: &str = "To downgrade after `runyard cluster finalize`, r
      coordinator's directory, and `runyard backup restore --help`";
 
 /// Streams the state to `out` in the snapshot file format.
-pub fn write_state(
-    state: &State,
-    out: &mut impl std::io::Write,
-) -> Result<(), rmp_serde::encode::Error> {
-    rmp_serde::encode::write_named(out, &StateSnapshot::new(state.clone()))
+pub fn write_state(state: &State, out: &mut dyn std::io::Write) -> std::io::Result<()> {
+    runyard_types::encode_into(&StateSnapshot::new(state.clone()), out)
 }
 
 /// Encodes the state in the snapshot file format, into one buffer.
@@ -194,7 +191,7 @@ impl RaftStateMachine {
 
     /// Creates the machine for peer `peer_id`. It halts when the log records that its state has
     /// diverged from the others'.
-    pub fn of(peer_id: u64, published: Arc<PublishedState>) -> Self {
+    pub fn for_peer(peer_id: u64, published: Arc<PublishedState>) -> Self {
         Self { peer_id, ..Self::new(published) }
     }
 
@@ -250,7 +247,7 @@ impl StateMachine for RaftStateMachine {
         // `admit` has already decoded the entry.
         let Some(entry) = self.admitted_entry.take() else { return Vec::new() };
         let started = Instant::now();
-        #[cfg(feature = "fault-injection")]
+        #[cfg(debug_assertions)]
         if self.published.should_diverge.swap(false, std::sync::atomic::Ordering::Relaxed) {
             self.state.limits.live_runs += 1;
         }

@@ -104,7 +104,10 @@ impl<'a> FairAccounts<'a> {
                 &demand.owner,
             );
             let (resource, amount) = match demand.resources.gpu.count {
-                0 => (CPU, demand.resources.cpu.get().saturating_mul(demand.gang() as u64).max(1)),
+                0 => (
+                    CPU,
+                    demand.resources.cpu.get().saturating_mul(demand.gang_size() as u64).max(1),
+                ),
                 _ => (GPU, demand.gpu_thousandths()),
             };
             let waiting = &mut accounts.users[user].shares[resource].waiting;
@@ -183,7 +186,7 @@ impl<'a> FairAccounts<'a> {
         let claimed = |share: ResourceShare| share.held.saturating_add(share.waiting);
         let claims = self.projects.iter().map(|project| {
             let limit = match cluster.gpu_quotas.get(project.name) {
-                Some(quota) if resource == GPU => quota.most,
+                Some(quota) if resource == GPU => quota.limit,
                 _ => u64::MAX,
             };
             (claimed(project.shares[resource]).min(limit), project.weight)

@@ -48,7 +48,7 @@ impl ResourceHold {
     /// Returns why `later` may use the resources reserved for `reserved`, if it may.
     pub(crate) fn admits(&self, reserved: &Demand, later: &Demand) -> Option<BackfillReason> {
         // The reserved task is about to start.
-        if reserved.is_made_room || self.starts_within_ms == Some(0) {
+        if reserved.is_awaiting_preemption || self.starts_within_ms == Some(0) {
             return None;
         }
 

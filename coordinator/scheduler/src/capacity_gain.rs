@@ -8,7 +8,7 @@ use crate::{ClusterSnapshot, Demand, PassOptions, schedule};
 
 /// Returns the tasks that cannot be placed in `current` but could be placed in `after_release`, in
 /// queue order. `after_release` is the same fleet with some allocations removed.
-pub fn gain(
+pub fn tasks_unblocked_by(
     current: &ClusterSnapshot,
     after_release: &ClusterSnapshot,
     queue: &[Demand],
@@ -49,7 +49,9 @@ mod tests {
     fn capacity_gain_lists_only_waiting_tasks_that_would_then_fit() {
         let queue =
             [demand("a-1/fits", 500), demand("a-1/large", 9_000), demand("a-1/waits", 1_000)];
-        let gained = |now, then| gain(&fleet(now), &fleet(then), &queue, &PassOptions::default());
+        let gained = |now, then| {
+            tasks_unblocked_by(&fleet(now), &fleet(then), &queue, &PassOptions::default())
+        };
         assert_eq!(gained(1_500, 500), [queue[2].key.clone()]);
         assert_eq!(gained(1_500, 1_400), [], "too little is gone");
         assert_eq!(gained(500, 0), [], "it has room as it is");
@@ -69,7 +71,8 @@ mod tests {
         let share = Some(GpuShare::Thousandths(500));
         half.resources.gpu = GpuRequest { count: 1, share, ..GpuRequest::default() };
         let queue = [half];
-        let gained = |then| gain(&shared(800), &shared(then), &queue, &PassOptions::default());
+        let gained =
+            |then| tasks_unblocked_by(&shared(800), &shared(then), &queue, &PassOptions::default());
         assert_eq!(gained(500), [queue[0].key.clone()]);
         assert_eq!(gained(501), []);
     }

@@ -30,8 +30,8 @@ pub(crate) struct DemandShape<'a> {
     fork: bool,
     needs_new_agent: bool,
     avoid: &'a BTreeSet<(NodeName, Option<String>)>,
-    preferred: &'a BTreeMap<NodeName, ByteSize>,
-    lasts_ms: Option<u64>,
+    cached_inputs: &'a BTreeMap<NodeName, ByteSize>,
+    max_duration_ms: Option<u64>,
     expected_ms: u64,
     constraints: Option<&'a Constraints>,
 }
@@ -43,7 +43,7 @@ impl<'a> DemandShape<'a> {
             device_count: gpu.count,
             cpu: demand.resources.cpu.get(),
             memory: demand.resources.memory.get(),
-            gang_size: demand.gang(),
+            gang_size: demand.gang_size(),
             device_memory_min: gpu.memory.min.map(ByteSize::get),
             device_memory_max: gpu.memory.max.map(ByteSize::get),
             models: &gpu.models,
@@ -56,8 +56,8 @@ impl<'a> DemandShape<'a> {
             fork: demand.fork,
             needs_new_agent: demand.needs_new_agent,
             avoid: &demand.avoid,
-            preferred: &demand.preferred,
-            lasts_ms: demand.lasts_ms,
+            cached_inputs: &demand.cached_inputs,
+            max_duration_ms: demand.max_duration_ms,
             expected_ms: demand.expected_ms,
             constraints: demand.resources.constraints.as_deref(),
         }
@@ -128,7 +128,7 @@ impl DemandClass {
 
         let network = demand.network.as_deref();
         let is_unreachable = |node_index: &usize| {
-            view.nodes[*node_index].apart.contains_key(network.unwrap_or_default())
+            view.nodes[*node_index].gang_exclusions.contains_key(network.unwrap_or_default())
         };
         let provides_mounts = |node: &NodeState<'_>| {
             demand
@@ -144,7 +144,7 @@ impl DemandClass {
             part: GpuPart::new(gpu, demand.fork, view),
             cpu: demand.resources.cpu.get(),
             memory: demand.resources.memory.get(),
-            gang_size: demand.gang(),
+            gang_size: demand.gang_size(),
             device_memory: gpu.memory.min.map_or(0, ByteSize::get)
                 ..=gpu.memory.max.map_or(u64::MAX, ByteSize::get),
             models: view.kinds.iter().map(|(model, _)| filter.accepts_model(model)).collect(),
@@ -159,7 +159,7 @@ impl DemandClass {
                 .map(|host| host.mismatch(&demand.resources))
                 .collect(),
             network: network.map(|name| view.networks.iter().position(|label| *label == name)),
-            unreachable_nodes: match demand.gang() {
+            unreachable_nodes: match demand.gang_size() {
                 0 | 1 => BTreeSet::new(),
                 _ => (0..view.nodes.len()).filter(is_unreachable).collect(),
             },
@@ -176,7 +176,7 @@ impl DemandClass {
                 .end_times
                 .iter()
                 .filter(|(_, left_ms)| {
-                    demand.lasts_ms.is_none_or(|duration_ms| duration_ms > *left_ms)
+                    demand.max_duration_ms.is_none_or(|duration_ms| duration_ms > *left_ms)
                 })
                 .map(|(node_index, _)| *node_index)
                 .collect(),
@@ -189,7 +189,7 @@ impl DemandClass {
             avoid_nodes,
             avoid_devices,
             cached_bytes: demand
-                .preferred
+                .cached_inputs
                 .iter()
                 .filter_map(|(name, bytes)| Some((view.node_index(name)?, bytes.get())))
                 .collect(),

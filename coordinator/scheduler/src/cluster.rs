@@ -36,8 +36,8 @@ pub struct RunningWorkers {
 pub struct GpuQuota {
     pub held: u64,
     /// The part of `held` used by deployment replicas, which do not finish and release their GPUs.
-    pub served: u64,
-    pub most: u64,
+    pub held_by_replicas: u64,
+    pub limit: u64,
 }
 
 /// Whether new work may be placed on a node.
@@ -50,7 +50,7 @@ pub enum Availability {
     /// The node accepts no new work and is being drained.
     Draining(String),
     /// The agent reports that the node should get no new work. Holds the reason.
-    Unwell(String),
+    Unhealthy(String),
     /// The agent has been silent for a while, so the state of its attempts is unknown.
     Unreachable,
     /// The agent has been silent for so long that its attempts may be rescheduled elsewhere.
@@ -74,14 +74,14 @@ pub struct Node {
     /// nodes that also have no labels and are behind the same NAT (or, like it, behind none).
     pub networks: Vec<String>,
     /// The node's external address, if it is behind NAT.
-    pub behind: Option<String>,
+    pub nat_address: Option<String>,
     /// Why the node cannot be part of a multi-node gang, by requested network. The empty key
     /// applies to gangs that request no network.
-    pub apart: BTreeMap<String, String>,
+    pub gang_exclusions: BTreeMap<String, String>,
     /// Host paths that stages may mount, including everything below them.
     pub mounts: Vec<String>,
     /// Whether the node has Podman or Docker.
-    pub containers: bool,
+    pub has_containers: bool,
     /// Whether the node's agent is too old to keep a fork's run out of the shared caches.
     pub refuses_forks: bool,
     /// Whether the node's agent knows only the pipeline files of release 0.1.0.
@@ -93,13 +93,13 @@ pub struct Node {
     /// Labels by which tasks can select the node.
     pub labels: BTreeMap<String, String>,
     /// Time until the node's end time, or `None` if it has none.
-    pub left_ms: Option<u64>,
+    pub ends_in_ms: Option<u64>,
     /// Time until the next maintenance window, when the node must be empty. `None` if none is
     /// scheduled.
-    pub closes_ms: Option<u64>,
+    pub maintenance_in_ms: Option<u64>,
     /// The workers that account for `cpu_used` and `memory_used`. Used only in wait reasons, and
     /// left empty if those are not requested.
-    pub tenants: Vec<WorkerAllocation>,
+    pub allocations: Vec<WorkerAllocation>,
 }
 
 /// The CPU and memory allocated to one worker on a node.
@@ -115,13 +115,13 @@ impl Node {
     /// Returns the external address if the node is behind NAT and has no network labels. The
     /// address is then the only indication of which nodes can reach it.
     pub(crate) fn unlabelled_nat_address(&self) -> Option<&str> {
-        if self.networks.is_empty() { self.behind.as_deref() } else { None }
+        if self.networks.is_empty() { self.nat_address.as_deref() } else { None }
     }
 
     /// Returns the network to assume if the node has no network labels. Each NAT counts as a
     /// separate network.
     pub fn implicit_network(&self) -> &str {
-        self.behind.as_deref().unwrap_or(DEFAULT_NETWORK)
+        self.nat_address.as_deref().unwrap_or(DEFAULT_NETWORK)
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) fn count_reasons(
                 Some(Blocker::NotOpen),
                 Availability::Cordoned(reason)
                 | Availability::Draining(reason)
-                | Availability::Unwell(reason),
+                | Availability::Unhealthy(reason),
             ) => reason.as_str(),
             (Some(Blocker::Tainted), _) => view.host_kinds[node.host_kind]
                 .untolerated_taints(resources)
@@ -65,7 +65,7 @@ pub(crate) fn count_reasons(
                 .map_or("", Taint::as_str),
             (Some(Blocker::GangUnreachable), _) => {
                 let network = pass.queue[unplaced.demand].network.as_deref();
-                node.apart.get(network.unwrap_or_default()).map_or("", String::as_str)
+                node.gang_exclusions.get(network.unwrap_or_default()).map_or("", String::as_str)
             }
             (Some(Blocker::Unlabelled), _) => {
                 let mut constraints = resources.constraints.iter();
@@ -124,7 +124,7 @@ fn order_and_amount(blocker: Option<Blocker>, availability: &Availability) -> (u
             Availability::Unreachable => (9, 0),
             Availability::Lost => (10, 0),
             Availability::Reconciling => (11, 0),
-            Availability::Unwell(_) => (19, 0),
+            Availability::Unhealthy(_) => (19, 0),
         },
         Some(Blocker::Network) => (12, 0),
         Some(Blocker::DeviceMemory(count)) => (13, count as u64),
@@ -166,7 +166,7 @@ fn to_wait_reason(
     let available = usize::try_from(group.available).unwrap_or(usize::MAX);
     let share = resources.gpu.share.unwrap_or(GpuShare::Thousandths(1_000));
     let Some(blocker) = blocker else {
-        return WaitReason::GangIncomplete { requested: demand.gang(), suitable_nodes };
+        return WaitReason::GangIncomplete { requested: demand.gang_size(), suitable_nodes };
     };
 
     match blocker {
@@ -219,20 +219,20 @@ fn to_wait_reason(
         Blocker::MaintenanceTooSoon => {
             WaitReason::MaintenanceTooSoon { expected_ms: demand.expected_ms }
         }
-        Blocker::EndsTooSoon => WaitReason::EndsTooSoon { lasts_ms: demand.lasts_ms },
+        Blocker::EndsTooSoon => WaitReason::EndsTooSoon { max_duration_ms: demand.max_duration_ms },
         Blocker::NotOpen => match order {
             8 => WaitReason::Draining { reason: detail.to_owned() },
             9 => WaitReason::Unreachable,
             10 => WaitReason::Lost,
             11 => WaitReason::Reconciling,
-            19 => WaitReason::Unwell { reason: detail.to_owned() },
+            19 => WaitReason::Unhealthy { reason: detail.to_owned() },
             _ => WaitReason::Cordoned { reason: detail.to_owned() },
         },
         Blocker::Reserved => {
             let reserving_demand = pass.reserving_demand(group.first_node);
             let task = reserving_demand.map(|demand| demand.key.to_string()).unwrap_or_default();
-            if reserving_demand.is_some_and(|demand| demand.is_made_room) {
-                WaitReason::Emptied { task }
+            if reserving_demand.is_some_and(|demand| demand.is_awaiting_preemption) {
+                WaitReason::BeingFreed { task }
             } else {
                 WaitReason::Reserved { task }
             }

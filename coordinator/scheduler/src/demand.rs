@@ -13,7 +13,7 @@ pub struct Demand {
     /// The user in the task's project whose share the task counts against.
     pub owner: String,
     /// Orders one owner's demands of equal `priority`, highest first.
-    pub own_priority: i32,
+    pub owner_priority: i32,
     /// When the task became ready. Of one owner's equal demands, the oldest is placed first.
     pub since_ms: u64,
     /// The resources required on each node.
@@ -35,10 +35,10 @@ pub struct Demand {
     /// first, and the devices only as a last resort.
     pub avoid: BTreeSet<(NodeName, Option<String>)>,
     /// Bytes of the task's inputs that are already in each node's cache.
-    pub preferred: BTreeMap<NodeName, ByteSize>,
+    pub cached_inputs: BTreeMap<NodeName, ByteSize>,
     /// The task's maximum duration, or `None` if unknown. The task is not placed on a node whose
     /// end time comes sooner.
-    pub lasts_ms: Option<u64>,
+    pub max_duration_ms: Option<u64>,
     /// The task's expected duration, or 0 if it can be interrupted at any time. The task is not
     /// placed on a node whose maintenance window starts sooner.
     pub expected_ms: u64,
@@ -54,10 +54,10 @@ pub struct Demand {
     pub has_borrowers: bool,
     /// Nodes that are being or have been freed for this demand by preemption. They are never
     /// reserved for another demand.
-    pub promised: BTreeSet<NodeName>,
+    pub promised_nodes: BTreeSet<NodeName>,
     /// Whether some preempted attempts are still stopping. Until they have, what the demand needs
     /// of the promised nodes is reserved and not lent.
-    pub is_made_room: bool,
+    pub is_awaiting_preemption: bool,
 }
 
 /// What preemption does to a task.
@@ -79,7 +79,7 @@ impl Demand {
             key,
             priority: 0,
             owner: String::new(),
-            own_priority: 0,
+            owner_priority: 0,
             since_ms: 0,
             resources,
             nodes: 1,
@@ -89,21 +89,21 @@ impl Demand {
             fork: false,
             needs_new_agent: false,
             avoid: BTreeSet::new(),
-            preferred: BTreeMap::new(),
-            lasts_ms: None,
+            cached_inputs: BTreeMap::new(),
+            max_duration_ms: None,
             expected_ms: 0,
             time_limit_ms: None,
             interruption: PreemptionBehavior::Forbidden,
             is_trial: false,
             lends_reservation: false,
             has_borrowers: false,
-            promised: BTreeSet::new(),
-            is_made_room: false,
+            promised_nodes: BTreeSet::new(),
+            is_awaiting_preemption: false,
         }
     }
 
     /// Returns the gang size, which is at least one.
-    pub fn gang(&self) -> usize {
+    pub fn gang_size(&self) -> usize {
         self.nodes.max(1) as usize
     }
 }

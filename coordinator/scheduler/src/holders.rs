@@ -88,7 +88,7 @@ pub(crate) fn add_holders(
         }
         Some(Blocker::CpuBusy(_) | Blocker::MemoryBusy(_)) => {
             let lacks_cpu = matches!(blocker, Some(Blocker::CpuBusy(_)));
-            for tenant in node.tenants {
+            for tenant in node.allocations {
                 let amount = if lacks_cpu { tenant.cpu.get() } else { tenant.memory.get() };
                 if amount > 0 {
                     add(&tenant.name);

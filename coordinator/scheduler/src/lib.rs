@@ -42,7 +42,7 @@ mod verify_suggestion;
 mod view;
 
 pub use accounts::shares;
-pub use capacity_gain::gain;
+pub use capacity_gain::tasks_unblocked_by;
 pub use cluster::{
     Availability, ClusterSnapshot, DEFAULT_NETWORK, Device, DeviceShare, GpuQuota, Node,
     RunningWorkers, WorkerAllocation,

@@ -79,7 +79,7 @@ impl<'a> SchedulingPass<'a> {
         let class_sizes = classes.iter().map(|entry| (&entry.class, entry.members));
         let workload = TypicalWorkload::new(&view, class_sizes);
 
-        for name in queue.iter().flat_map(|demand| &demand.promised) {
+        for name in queue.iter().flat_map(|demand| &demand.promised_nodes) {
             if let Some(node_index) = view.node_index(name) {
                 view.nodes[node_index].is_promised = true;
             }

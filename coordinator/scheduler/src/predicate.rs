@@ -157,7 +157,7 @@ fn for_each_blocker(
             .then_some(Blocker::BehindNat),
         class.unreachable_nodes.contains(&node_index).then_some(Blocker::GangUnreachable),
         class.nodes_without_mounts.contains(&node_index).then_some(Blocker::Mount),
-        (class.container && !node.containers).then_some(Blocker::Container),
+        (class.container && !node.has_containers).then_some(Blocker::Container),
         (class.fork && node.refuses_forks).then_some(Blocker::Fork),
         (class.needs_new_agent && node.has_old_agent).then_some(Blocker::OldAgent),
         class.host_mismatches[node.host_kind].map(|mismatch| match mismatch {

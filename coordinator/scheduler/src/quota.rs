@@ -29,7 +29,7 @@ struct ProjectQuotaUsage<'a> {
 
 impl<'a> ProjectQuotaUsage<'a> {
     fn has_capacity(&self, reserved: u64, requested: u64) -> bool {
-        self.quota.held.saturating_add(reserved).saturating_add(requested) <= self.quota.most
+        self.quota.held.saturating_add(reserved).saturating_add(requested) <= self.quota.limit
     }
 
     fn reserve(&mut self, thousandths: u64, task: &'a TaskKey) {
@@ -85,7 +85,7 @@ impl<'a> QuotaTracker<'a> {
     /// deployment replicas has finished.
     pub(crate) fn should_reserve_remaining_quota(&self, demand: &Demand) -> bool {
         self.projects.get(&demand.key.project).is_some_and(|usage| {
-            let GpuQuota { served: held_by_replicas, most: limit, .. } = usage.quota;
+            let GpuQuota { held_by_replicas, limit, .. } = usage.quota;
             usage.reserved < limit
                 && held_by_replicas.saturating_add(self.requested_thousandths(demand)) <= limit
         })
@@ -94,7 +94,7 @@ impl<'a> QuotaTracker<'a> {
     /// Reserves all of the project's remaining quota for `demand`.
     pub(crate) fn reserve_remaining(&mut self, demand: &'a Demand) {
         if let Some(usage) = self.projects.get_mut(&demand.key.project) {
-            usage.reserve(usage.quota.most, &demand.key);
+            usage.reserve(usage.quota.limit, &demand.key);
         }
     }
 
@@ -132,19 +132,19 @@ impl<'a> QuotaTracker<'a> {
         }
 
         let needed = usage.quota.held.saturating_add(self.requested_thousandths(demand));
-        needed.checked_sub(usage.quota.most)
+        needed.checked_sub(usage.quota.limit)
     }
 
     /// Returns the wait reason for a demand that was not admitted.
     pub(crate) fn reason(&self, demand: &Demand) -> Option<WaitReason> {
         let usage = self.projects.get(&demand.key.project)?;
         let requested = self.requested_thousandths(demand);
-        let GpuQuota { held, most: limit, .. } = usage.quota;
+        let GpuQuota { held, limit, .. } = usage.quota;
         Some(match usage.reserved_for {
             Some(task) if usage.has_capacity(0, requested) => {
-                WaitReason::QuotaKept { task: task.to_string() }
+                WaitReason::QuotaReserved { task: task.to_string() }
             }
-            _ => WaitReason::Quota { wanted: requested, held, most: limit },
+            _ => WaitReason::Quota { requested, held, limit },
         })
     }
 }

@@ -98,7 +98,7 @@ pub enum WaitReason {
     /// The nodes reach their end time, such as the end of a Slurm job, before the task is certain
     /// to have finished.
     EndsTooSoon {
-        lasts_ms: Option<u64>,
+        max_duration_ms: Option<u64>,
     },
     /// An operator cordoned the nodes. The reason may be empty.
     Cordoned {
@@ -108,7 +108,7 @@ pub enum WaitReason {
         reason: String,
     },
     /// The agents report that the nodes should get no new work. The nodes reopen automatically.
-    Unwell {
+    Unhealthy {
         reason: String,
     },
     Unreachable,
@@ -119,7 +119,7 @@ pub enum WaitReason {
         task: String,
     },
     /// Work on the nodes is being preempted for a demand that is ahead in the queue.
-    Emptied {
+    BeingFreed {
         task: String,
     },
     /// The task has just failed on the nodes, or on too many of their devices.
@@ -156,13 +156,13 @@ pub enum WaitReason {
     },
     /// The project would exceed its GPU quota. The amounts are in thousandths of a GPU.
     Quota {
-        wanted: u64,
+        requested: u64,
         held: u64,
-        most: u64,
+        limit: u64,
     },
     /// The rest of the project's GPU quota is reserved for another of its tasks, which is ahead
     /// in the queue.
-    QuotaKept {
+    QuotaReserved {
         task: String,
     },
     /// The nodes are suitable, but too few of them share a network.
@@ -277,10 +277,10 @@ impl fmt::Display for WaitReason {
                     expected_ms.div_ceil(60_000)
                 )
             }
-            Self::EndsTooSoon { lasts_ms: None } => {
+            Self::EndsTooSoon { max_duration_ms: None } => {
                 f.write_str("temporary, and the stage has no `timeout:` that ends in time")
             }
-            Self::EndsTooSoon { lasts_ms: Some(duration_ms) } => {
+            Self::EndsTooSoon { max_duration_ms: Some(duration_ms) } => {
                 write!(
                     f,
                     "shutting down within the {} min that the stage may take",
@@ -289,12 +289,12 @@ impl fmt::Display for WaitReason {
             }
             Self::Cordoned { reason } => write_with_detail(f, "cordoned", reason),
             Self::Draining { reason } => write_with_detail(f, "draining", reason),
-            Self::Unwell { reason } => write_with_detail(f, "not accepting work", reason),
+            Self::Unhealthy { reason } => write_with_detail(f, "not accepting work", reason),
             Self::Unreachable => f.write_str("unreachable"),
             Self::Lost => f.write_str("lost"),
             Self::Reconciling => f.write_str("just reconnected, not reconciled yet"),
             Self::Reserved { task } => write!(f, "reserved for task {task}"),
-            Self::Emptied { task } => write!(f, "being freed for task {task}"),
+            Self::BeingFreed { task } => write!(f, "being freed for task {task}"),
             Self::Avoided => f.write_str("the task recently failed there"),
             Self::DevicesBusy { requested, available } => {
                 write!(
@@ -341,7 +341,7 @@ impl fmt::Display for WaitReason {
                     describe_free(available, available.get() == 0)
                 )
             }
-            Self::Quota { wanted: requested, most: limit, .. } if requested > limit => {
+            Self::Quota { requested, limit, .. } if requested > limit => {
                 write!(
                     f,
                     "project quota is {}, {} wanted",
@@ -349,10 +349,10 @@ impl fmt::Display for WaitReason {
                     GpuMilli(*requested)
                 )
             }
-            Self::Quota { held, most: limit, .. } if held >= limit => {
+            Self::Quota { held, limit, .. } if held >= limit => {
                 write!(f, "project quota of {} reached", gpu_amount(*limit))
             }
-            Self::Quota { wanted: requested, held, most: limit } => {
+            Self::Quota { requested, held, limit } => {
                 let (held, requested) = (GpuMilli(*held), GpuMilli(*requested));
                 write!(
                     f,
@@ -360,7 +360,7 @@ impl fmt::Display for WaitReason {
                     gpu_amount(*limit)
                 )
             }
-            Self::QuotaKept { task } => {
+            Self::QuotaReserved { task } => {
                 write!(f, "remaining GPU quota is reserved for task {task}")
             }
             Self::GangIncomplete { requested, suitable_nodes } => {

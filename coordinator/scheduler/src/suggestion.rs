@@ -370,7 +370,7 @@ impl SuggestionFinder<'_, '_> {
             // A task that requests devices waits for the device holders. Any other task waits for
             // the holders of CPU and memory.
             if self.class.device_count == 0 {
-                holders.extend(node.tenants.iter().map(|tenant| tenant.name.clone()));
+                holders.extend(node.allocations.iter().map(|tenant| tenant.name.clone()));
             } else {
                 for device_index in 0..node.devices.len() {
                     holders.extend(device_holders(self.pass, node_index, device_index));

@@ -26,7 +26,7 @@ pub(crate) fn starts_after_change(
         }
         SuggestedChange::Timeout { to } => {
             let limit = time_limit_ms(*to);
-            (demand.time_limit_ms, demand.lasts_ms) = (Some(limit), Some(limit));
+            (demand.time_limit_ms, demand.max_duration_ms) = (Some(limit), Some(limit));
             if demand.expected_ms > 0 {
                 demand.expected_ms = limit;
             }

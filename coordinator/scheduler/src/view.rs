@@ -44,13 +44,13 @@ pub(crate) struct NodeState<'a> {
     /// The number of nodes behind this node's NAT, including itself. 0 if the node has a network
     /// label or is not behind NAT.
     pub(crate) nat_group_size: usize,
-    pub(crate) apart: &'a BTreeMap<String, String>,
+    pub(crate) gang_exclusions: &'a BTreeMap<String, String>,
     pub(crate) mounts: &'a [String],
-    pub(crate) containers: bool,
+    pub(crate) has_containers: bool,
     pub(crate) refuses_forks: bool,
     pub(crate) has_old_agent: bool,
     pub(crate) host_kind: usize,
-    pub(crate) tenants: &'a [WorkerAllocation],
+    pub(crate) allocations: &'a [WorkerAllocation],
     /// Whether the node is being or has been freed for a waiting demand by preemption.
     pub(crate) is_promised: bool,
     /// The 1-based number of the first reservation that covers the node, or 0 if there is none.
@@ -175,13 +175,13 @@ impl<'a> ClusterView<'a> {
                     nat_group_size: node
                         .unlabelled_nat_address()
                         .map_or(0, |nat| nodes_by_nat[nat]),
-                    apart: &node.apart,
+                    gang_exclusions: &node.gang_exclusions,
                     mounts: &node.mounts,
-                    containers: node.containers,
+                    has_containers: node.has_containers,
                     refuses_forks: node.refuses_forks,
                     has_old_agent: node.has_old_agent,
                     host_kind: host_kinds.intern(HostAttributes::from_node(node)),
-                    tenants: &node.tenants,
+                    allocations: &node.allocations,
                     is_promised: false,
                     first_hold: 0,
                     placed_demands: Vec::new(),
@@ -196,8 +196,8 @@ impl<'a> ClusterView<'a> {
         };
         Self {
             nodes,
-            end_times: nodes_with_time(|node| node.left_ms),
-            maintenance_starts: nodes_with_time(|node| node.closes_ms),
+            end_times: nodes_with_time(|node| node.ends_in_ms),
+            maintenance_starts: nodes_with_time(|node| node.maintenance_in_ms),
             kinds: kinds.values.into_iter().map(|(model, versions, _)| (model, versions)).collect(),
             kind_examples,
             running: &cluster.running,

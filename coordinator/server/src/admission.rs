@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tonic::{Extensions, Status};
 
 /// Returns the client's IP address, even if another coordinator forwarded the request.
-pub(crate) fn address(extensions: &Extensions) -> Option<IpAddr> {
+pub(crate) fn client_ip(extensions: &Extensions) -> Option<IpAddr> {
     extensions.get::<ConnectInfo>().map(|info| info.peer_addr.ip())
 }
 
@@ -72,7 +72,7 @@ struct MemorySample {
 
 impl AdmissionControl {
     /// Creates limits sized for `memory_max` bytes of memory.
-    pub(crate) fn within(memory_max: u64) -> Self {
+    pub(crate) fn for_memory_limit(memory_max: u64) -> Self {
         let processing_max = (memory_max / BYTES_PER_REQUEST)
             .clamp(CONCURRENT_REQUESTS_MIN, CONCURRENT_REQUESTS_MAX)
             as usize;
@@ -94,8 +94,8 @@ impl AdmissionControl {
     ///
     /// # Errors
     /// `ResourceExhausted`, with a retry delay.
-    pub(crate) fn enter(&self, ip: IpAddr) -> Result<FairPermit, Status> {
-        self.admitted.enter(ip).ok_or_else(|| self.shed())
+    pub(crate) fn admit(&self, ip: IpAddr) -> Result<FairPermit, Status> {
+        self.admitted.try_acquire_for_ip(ip).ok_or_else(|| self.shed())
     }
 
     /// Waits for a processing permit for a request that has been admitted and received. The request
@@ -106,7 +106,7 @@ impl AdmissionControl {
     ///
     /// # Cancel safety
     /// A cancelled request loses its position in the queue.
-    pub(crate) async fn turn(&self) -> Result<OwnedSemaphorePermit, Status> {
+    pub(crate) async fn acquire_processing_permit(&self) -> Result<OwnedSemaphorePermit, Status> {
         match timeout(PERMIT_TIMEOUT, Arc::clone(&self.processing).acquire_owned()).await {
             Ok(Ok(permit)) => Ok(permit),
             // The semaphore is never closed.
@@ -191,23 +191,23 @@ mod tests {
 
     #[test]
     fn f23_admitted_requests_are_limited_in_total_and_per_address() {
-        let load = AdmissionControl::within(0);
+        let load = AdmissionControl::for_memory_limit(0);
         let all = CONCURRENT_REQUESTS_MIN * ADMITTED_PER_PERMIT;
-        let mut here: Vec<_> = (0..all / 2).map(|_| load.enter(ip(1)).expect("a place")).collect();
-        sent_away(load.enter(ip(1)));
-        here.extend(std::iter::from_fn(|| load.enter(ip(2)).ok()));
-        here.push(load.enter(ip(3)).expect("two leave a place for a third"));
-        let others = (4..=u8::MAX).filter_map(|last| load.enter(ip(last)).ok());
+        let mut here: Vec<_> = (0..all / 2).map(|_| load.admit(ip(1)).expect("a place")).collect();
+        sent_away(load.admit(ip(1)));
+        here.extend(std::iter::from_fn(|| load.admit(ip(2)).ok()));
+        here.push(load.admit(ip(3)).expect("two leave a place for a third"));
+        let others = (4..=u8::MAX).filter_map(|last| load.admit(ip(last)).ok());
         here.extend(others);
         assert_eq!(here.len() as u64, all);
-        sent_away(load.enter(ip(3)));
+        sent_away(load.admit(ip(3)));
         drop(here);
-        load.enter(ip(1)).expect("they are free again");
+        load.admit(ip(1)).expect("they are free again");
     }
 
     #[test]
     fn a38_streams_are_limited_per_user_and_permits_are_released() {
-        let load = AdmissionControl::within(0);
+        let load = AdmissionControl::for_memory_limit(0);
         let open = |user: &'static str| {
             std::iter::from_fn(|| load.acquire_stream_permit(user).ok()).take(10_000)
         };
@@ -223,24 +223,29 @@ mod tests {
 
     #[tokio::test]
     async fn f23_permit_wait_times_out_and_ends_when_caller_disconnects() {
-        let load = AdmissionControl::within(0);
-        let working = join_all((0..CONCURRENT_REQUESTS_MIN).map(|_| load.turn())).await;
+        let load = AdmissionControl::for_memory_limit(0);
+        let working =
+            join_all((0..CONCURRENT_REQUESTS_MIN).map(|_| load.acquire_processing_permit())).await;
         assert!(working.iter().all(Result::is_ok));
-        let (mut left, mut next) = (Box::pin(load.turn()), Box::pin(load.turn()));
+        let (mut left, mut next) = (
+            Box::pin(load.acquire_processing_permit()),
+            Box::pin(load.acquire_processing_permit()),
+        );
         assert!(futures::poll!(&mut left).is_pending() && futures::poll!(&mut next).is_pending());
         drop((left, working));
         let held = next.await.expect("its turn has come");
-        let _others = join_all((1..CONCURRENT_REQUESTS_MIN).map(|_| load.turn())).await;
+        let _others =
+            join_all((1..CONCURRENT_REQUESTS_MIN).map(|_| load.acquire_processing_permit())).await;
         let begun = Instant::now();
-        sent_away(load.turn().await);
+        sent_away(load.acquire_processing_permit().await);
         assert!(begun.elapsed() >= PERMIT_TIMEOUT, "its turn might have come");
         drop(held);
     }
 
     #[test]
     fn f45_new_work_is_shed_when_memory_is_low() {
-        AdmissionControl::within(u64::MAX).check_memory().expect("there is plenty");
-        let poor = AdmissionControl::within(1 << 20);
+        AdmissionControl::for_memory_limit(u64::MAX).check_memory().expect("there is plenty");
+        let poor = AdmissionControl::for_memory_limit(1 << 20);
         sent_away(poor.check_memory());
     }
 }

@@ -72,7 +72,7 @@ pub(crate) struct AuditQuery {
 }
 
 impl AuditQuery {
-    fn wants(&self, record: &AuditRecord) -> bool {
+    fn matches(&self, record: &AuditRecord) -> bool {
         let equals = |filter: &str, value: &str| filter.is_empty() || filter == value;
         let contains = |filter: &str, value: &str| {
             value.to_ascii_lowercase().contains(&filter.to_ascii_lowercase())
@@ -126,7 +126,7 @@ impl AuditLog {
     }
 
     /// Queues a record for writing. Never blocks on the disk.
-    pub(crate) fn note(&self, record: AuditRecord) {
+    pub(crate) fn record(&self, record: AuditRecord) {
         let sender = self.sender.lock().unwrap_or_else(PoisonError::into_inner);
         if sender.as_ref().is_none_or(|sender| sender.try_send(record).is_err()) {
             self.dropped_count.fetch_add(1, Ordering::Relaxed);
@@ -146,7 +146,7 @@ pub(crate) fn read(
     query: &AuditQuery,
     mut visit: impl FnMut(AuditRecord) -> bool,
 ) -> std::io::Result<()> {
-    let visit_matching = |record| !query.wants(&record) || visit(record);
+    let visit_matching = |record| !query.matches(&record) || visit(record);
     files::read(dir, query.since_ms..=query.last_ms(), visit_matching)
 }
 
@@ -168,7 +168,7 @@ fn run_writer(
 ) {
     let mut deduplicator = AuditDeduplicator::default();
     loop {
-        let first_record = match deduplicator.due() {
+        let first_record = match deduplicator.next_expiry() {
             None => receiver.recv().map_err(RecvTimeoutError::from),
             Some(expiry) => receiver.recv_timeout(expiry.saturating_duration_since(Instant::now())),
         };
@@ -181,8 +181,12 @@ fn run_writer(
         let now = Instant::now();
         let batch = first_record.into_iter().chain(receiver.try_iter().take(QUEUE_CAPACITY));
         let mut records: Vec<AuditRecord> =
-            batch.filter_map(|record| deduplicator.take(record, now)).collect();
-        records.extend(if is_closed { deduplicator.all() } else { deduplicator.over(now) });
+            batch.filter_map(|record| deduplicator.filter_duplicate(record, now)).collect();
+        records.extend(if is_closed {
+            deduplicator.drain_all()
+        } else {
+            deduplicator.drain_expired(now)
+        });
 
         let dropped = dropped_count.swap(0, Ordering::Relaxed);
         if dropped > 0 {
@@ -228,10 +232,10 @@ mod tests {
             AuditRecord { project: "vision".into(), ..record("bob", "Runs/Submit", "ok") },
             AuditRecord { address: "10.0.0.7".into(), ..record("bob", "Fleet/SetUser", "refused") },
         ];
-        all.iter().for_each(|record| audit.note(record.clone()));
+        all.iter().for_each(|record| audit.record(record.clone()));
         drop(audit);
         let audit = open();
-        audit.note(record("ada", "Fleet/Backup", "ok"));
+        audit.record(record("ada", "Fleet/Backup", "ok"));
         drop(audit);
         let found = |query: AuditQuery| {
             let mut found = Vec::new();

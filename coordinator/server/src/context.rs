@@ -41,29 +41,29 @@ use crate::repositories::monitor::RepositoryMonitor;
 #[derive(Debug, Clone)]
 pub(crate) struct ServerContext {
     pub(crate) replicated: ReplicatedState,
-    pub(crate) live: Arc<LeaderSoftState>,
+    pub(crate) soft_state: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
     /// What MLflow clients have logged.
     pub(crate) tracking: TrackingStore,
     /// Readers waiting for a log tail from an agent.
-    pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
+    pub(crate) log_tails: Arc<PendingCallbacks<LogPart>>,
     /// Requests waiting for an agent's check report.
-    pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
+    pub(crate) check_reports: Arc<PendingCallbacks<CheckReport>>,
     /// Requests waiting for an agent's cache report.
-    pub(crate) caches: Arc<PendingCallbacks<CacheReport>>,
+    pub(crate) cache_reports: Arc<PendingCallbacks<CacheReport>>,
     /// Clients waiting for an agent to open an exec tunnel into a worker.
     pub(crate) exec_tunnels: Arc<PendingCallbacks<AgentStream>>,
     /// Lookups of mount fingerprints and image digests.
-    pub(crate) surveys: Arc<FingerprintLookups>,
+    pub(crate) fingerprint_lookups: Arc<FingerprintLookups>,
     /// Results of connectivity probes between nodes.
     pub(crate) connectivity: Arc<ConnectivityMonitor>,
     pub(crate) read_model: Arc<ReadModel>,
     pub(crate) metric_summaries: Arc<SummaryCache>,
-    pub(crate) group: Arc<ClusterIdentity>,
+    pub(crate) identity: Arc<ClusterIdentity>,
     /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,
     /// The transport to the other coordinators; `None` if there can be none.
-    pub(crate) links: Option<PeerTransport>,
+    pub(crate) peer_transport: Option<PeerTransport>,
     /// Limits on concurrent work.
     pub(crate) admission: Arc<AdmissionControl>,
     /// Free space on this coordinator's disks.
@@ -107,7 +107,7 @@ impl ServerContext {
     pub(crate) fn report_context(&self) -> crate::agents::context::ReportContext {
         crate::agents::context::ReportContext {
             replicated: self.replicated.clone(),
-            live: Arc::clone(&self.live),
+            soft_state: Arc::clone(&self.soft_state),
             store: Arc::clone(&self.store),
             counters: Arc::clone(&self.counters),
         }
@@ -117,9 +117,9 @@ impl ServerContext {
     pub(crate) fn log_reader_context(&self) -> LogReaderContext {
         LogReaderContext {
             replicated: self.replicated.clone(),
-            live: Arc::clone(&self.live),
+            soft_state: Arc::clone(&self.soft_state),
             store: Arc::clone(&self.store),
-            tails: Arc::clone(&self.tails),
+            log_tails: Arc::clone(&self.log_tails),
         }
     }
 
@@ -127,14 +127,14 @@ impl ServerContext {
     pub(crate) fn session_context(&self) -> SessionContext {
         SessionContext {
             replicated: self.replicated.clone(),
-            live: Arc::clone(&self.live),
+            soft_state: Arc::clone(&self.soft_state),
             store: Arc::clone(&self.store),
-            tails: Arc::clone(&self.tails),
-            checkups: Arc::clone(&self.checkups),
-            caches: Arc::clone(&self.caches),
+            log_tails: Arc::clone(&self.log_tails),
+            check_reports: Arc::clone(&self.check_reports),
+            cache_reports: Arc::clone(&self.cache_reports),
             exec_tunnels: Arc::clone(&self.exec_tunnels),
-            surveys: Arc::clone(&self.surveys),
-            group: Arc::clone(&self.group),
+            fingerprint_lookups: Arc::clone(&self.fingerprint_lookups),
+            identity: Arc::clone(&self.identity),
             audit: Arc::clone(&self.audit),
             auth_failures: Arc::clone(&self.auth_failures),
             counters: Arc::clone(&self.counters),
@@ -146,11 +146,11 @@ impl ServerContext {
         ClusterContext {
             tracking: self.tracking.clone(),
             replicated: self.replicated.clone(),
-            live: Arc::clone(&self.live),
+            soft_state: Arc::clone(&self.soft_state),
             store: Arc::clone(&self.store),
-            group: Arc::clone(&self.group),
+            identity: Arc::clone(&self.identity),
             audit: Arc::clone(&self.audit),
-            links: self.links.clone(),
+            peer_transport: self.peer_transport.clone(),
             admission: Arc::clone(&self.admission),
             disks: Arc::clone(&self.disks),
             auth_failures: Arc::clone(&self.auth_failures),
@@ -163,13 +163,13 @@ impl ServerContext {
         ControllerContext {
             tracking: self.tracking.clone(),
             replicated: self.replicated.clone(),
-            live: Arc::clone(&self.live),
+            soft_state: Arc::clone(&self.soft_state),
             store: Arc::clone(&self.store),
-            checkups: Arc::clone(&self.checkups),
-            surveys: Arc::clone(&self.surveys),
+            check_reports: Arc::clone(&self.check_reports),
+            fingerprint_lookups: Arc::clone(&self.fingerprint_lookups),
             connectivity: Arc::clone(&self.connectivity),
             read_model: Arc::clone(&self.read_model),
-            group: Arc::clone(&self.group),
+            identity: Arc::clone(&self.identity),
             audit: Arc::clone(&self.audit),
             counters: Arc::clone(&self.counters),
         }

@@ -77,7 +77,7 @@ pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cance
 async fn wake_after_prefetches(ctx: ControllerContext, stop: CancellationToken) {
     let mut pending = ctx.store.watch_pending();
     while let Some(Ok(())) = stop.run_until_cancelled(pending.changed()).await {
-        ctx.live.notify();
+        ctx.soft_state.notify();
     }
 }
 
@@ -97,7 +97,7 @@ async fn run(
     stop: CancellationToken,
 ) {
     let mut changes = ctx.replicated.watch();
-    let mut reports = ctx.live.reports.subscribe();
+    let mut reports = ctx.soft_state.reports.subscribe();
     loop {
         changes.mark_unchanged();
         reports.mark_unchanged();

@@ -17,7 +17,7 @@ pub(crate) fn status(failure: ProposalError) -> Status {
     match failure {
         ProposalError::Refused(refusal) => refused(&refusal),
         ProposalError::TooLarge { .. } => Status::invalid_argument(failure.to_string()),
-        ProposalError::NoRoom { .. } => Status::resource_exhausted(failure.to_string()),
+        ProposalError::DiskFull { .. } => Status::resource_exhausted(failure.to_string()),
         ProposalError::Propose(ProposeError::Busy) => busy(BUSY),
         ProposalError::Read(ReadError::Busy) => busy(BUSY),
         ProposalError::Propose(error) => {
@@ -95,7 +95,7 @@ fn store_status(error: &StoreError) -> Status {
 }
 
 /// Maps an error reading a log's segment lists to a status.
-pub(crate) fn list(error: ManifestChainError) -> Status {
+pub(crate) fn manifest_chain(error: ManifestChainError) -> Status {
     match error {
         ManifestChainError::Store(error) => store(error),
         ManifestChainError::Decode(error) => Status::data_loss(error.to_string()),
@@ -157,8 +157,13 @@ mod tests {
         let (dir, disk) = (PathBuf::from("/data/raft"), SimDisk::new());
         let (group, peer) = (ClusterId(7), PeerId(1));
         let segment_bytes = 64 << 10;
-        let founding =
-            BootstrapConfig { group, peer, generation: 1, voters: vec![peer], segment_bytes };
+        let founding = BootstrapConfig {
+            cluster_id: group,
+            peer,
+            generation: 1,
+            voters: vec![peer],
+            segment_bytes,
+        };
         runyard_consensus::init(&dir, &disk, &founding).expect("founded");
         let published = PublishedState::new();
         let config = RaftConfig {
@@ -191,7 +196,7 @@ mod tests {
                 until(&replicated, DiskState::Reserve).await;
             }
         };
-        assert!(matches!(denied, ProposalError::NoRoom { reserve: true, .. }), "{denied:?}");
+        assert!(matches!(denied, ProposalError::DiskFull { reserve: true, .. }), "{denied:?}");
         let status = super::status(denied);
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
         for part in ["/data/raft", "only changes that end work", "free some disk space"] {
@@ -208,7 +213,7 @@ mod tests {
             }
         };
         assert!(ended > 10, "{ended} ends went into the reserve");
-        assert!(matches!(denied, ProposalError::NoRoom { reserve: false, .. }), "{denied:?}");
+        assert!(matches!(denied, ProposalError::DiskFull { reserve: false, .. }), "{denied:?}");
         let status = super::status(denied);
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
         assert!(status.message().contains("the state is read-only"), "{}", status.message());

@@ -67,6 +67,6 @@ fn http_code(code: Code) -> (StatusCode, &'static str) {
 }
 
 /// Converts `status` to an HTTP error response.
-pub(crate) fn refuse(status: Status) -> Response {
+pub(crate) fn status_response(status: Status) -> Response {
     ApiError(status).into_response()
 }

@@ -55,7 +55,7 @@ pub use controllers::gate::child_process::gate_child_main;
 pub use runyard_backup::{
     BackupDir, BackupError, BackupSummary, BlobCheckReport, ClusterRecovery, ListedBackup,
     RecoveryReport, RestoreCa, RestoreReport, StoreSummary, VerifiedBackup, backup_size, inspect,
-    list, recover, resolve_backup_dir, restore, verify, verify_backup_file,
+    list, prepare_recovery, resolve_backup_dir, restore, verify, verify_backup_file,
 };
 pub use runyard_datadir::error::InitError;
 pub use runyard_datadir::init::{ExternalCa, InitReport, init, init_cluster_with_ca};

@@ -5,4 +5,4 @@ pub(crate) mod counters;
 mod latency;
 
 /// The metrics path, which each coordinator serves itself rather than forwarding to the leader.
-pub(crate) const METRICS: &str = "/metrics";
+pub(crate) const METRICS_PATH: &str = "/metrics";

@@ -37,21 +37,21 @@ impl MlflowPolicy {
 
     /// Marks a call whose body is streamed to the handler, without a limit on its size or duration.
     const fn streamed(self) -> Self {
-        Self { rule: RpcPolicy { is_long: true, ..self.rule }, ..self }
+        Self { rule: RpcPolicy { is_long_running: true, ..self.rule }, ..self }
     }
 
     const fn exempt_from_memory_limit(self) -> Self {
-        Self { rule: RpcPolicy { gives_back: true, ..self.rule }, ..self }
+        Self { rule: RpcPolicy { is_exempt_from_memory_limit: true, ..self.rule }, ..self }
     }
 
     /// Returns the HTTP method.
     pub(crate) fn method(&self) -> &'static str {
-        self.rule.call.split_once(' ').map_or("", |(method, _)| method)
+        self.rule.path.split_once(' ').map_or("", |(method, _)| method)
     }
 
     /// Returns the full route pattern.
     pub(crate) fn path(&self) -> String {
-        let path = self.rule.call.split_once(' ').map_or("", |(_, path)| path);
+        let path = self.rule.path.split_once(' ').map_or("", |(_, path)| path);
         let version = if path == "mlflow/server-info" { "3.0" } else { "2.0" };
         format!("/api/{version}/{path}")
     }

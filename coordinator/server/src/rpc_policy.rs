@@ -10,22 +10,22 @@ use runyard_state::entity::Role;
 
 /// Returns whether a request stops work, frees resources or reports status, and so is admitted
 /// under memory pressure.
-pub(crate) fn gives_back(path: &str) -> bool {
+pub(crate) fn is_exempt_from_memory_limit(path: &str) -> bool {
     let policy = match path.strip_prefix("/api/v1/rpc/") {
-        Some(name) => CALLS.iter().find(|policy| policy.name() == name),
-        None => find(CALLS, path).or_else(|| find(ROUTES, path)),
+        Some(name) => RPCS.iter().find(|policy| policy.name() == name),
+        None => find(RPCS, path).or_else(|| find(ROUTES, path)),
     };
-    policy.is_some_and(|policy| policy.gives_back)
+    policy.is_some_and(|policy| policy.is_exempt_from_memory_limit)
 }
 
 /// The policy of one RPC or HTTP route.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RpcPolicy {
     /// The gRPC method path or the HTTP route pattern.
-    pub(crate) call: &'static str,
-    pub(crate) whom: CallerKind,
+    pub(crate) path: &'static str,
+    pub(crate) callers: CallerKind,
     /// The role that is required instead when a particular field is set.
-    pub(crate) also: Option<ConditionalRole>,
+    pub(crate) conditional_role: Option<ConditionalRole>,
     /// The number of the field that holds the audit subject; 0 if there is none.
     pub(crate) subject_field: u32,
     /// Further request fields to record in the audit log.
@@ -34,9 +34,9 @@ pub(crate) struct RpcPolicy {
     pub(crate) is_audited: bool,
     /// Whether the request stops work, frees resources or reports status. Such requests are
     /// admitted even when there is no memory for new work.
-    pub(crate) gives_back: bool,
+    pub(crate) is_exempt_from_memory_limit: bool,
     /// Whether the client may stream for an unlimited time. Such requests have their own limits.
-    pub(crate) is_long: bool,
+    pub(crate) is_long_running: bool,
     /// Whether a follower may answer it.
     pub(crate) consistency: ReadConsistency,
     /// Whether it is needed to recover a cluster that has lost its majority. A stale read of it has no age limit.
@@ -88,7 +88,7 @@ pub(crate) enum AuditField {
 pub(crate) enum CallerKind {
     Everybody,
     /// Hosts with a join token, which the service verifies.
-    Newcomers,
+    JoiningHosts,
     /// Agents with a client certificate. The service checks which node it belongs to.
     Agents,
     /// Other coordinators, on the peer port.
@@ -113,9 +113,9 @@ pub(crate) enum RoleScope {
     Project,
     /// The project named by the field with this number, or all projects if that field is empty.
     ProjectOrAll(u32),
-    All,
+    AllProjects,
     /// Any project. The response is filtered to what the caller may see.
-    Somewhere,
+    AnyProject,
 }
 
 /// A higher role that is required when a particular field is set.
@@ -124,21 +124,21 @@ pub(crate) struct ConditionalRole {
     pub(crate) field: u32,
     /// Describes the condition in the generated docs.
     #[cfg_attr(not(test), expect(dead_code, reason = "a test prints the docs"))]
-    pub(crate) words: &'static str,
-    pub(crate) need: RequiredRole,
+    pub(crate) condition: &'static str,
+    pub(crate) required: RequiredRole,
 }
 
 impl RpcPolicy {
     const fn new(path: &'static str, callers: CallerKind) -> Self {
         Self {
-            call: path,
-            whom: callers,
-            also: None,
+            path,
+            callers,
+            conditional_role: None,
             subject_field: 0,
             audit_fields: &[],
             is_audited: false,
-            gives_back: false,
-            is_long: false,
+            is_exempt_from_memory_limit: false,
+            is_long_running: false,
             consistency: ReadConsistency::Leader,
             is_for_recovery: false,
             traffic: TrafficClass::Default,
@@ -146,8 +146,8 @@ impl RpcPolicy {
     }
     /// Returns the display name: `Runs/Submit` for an RPC, or the path for a route.
     pub(crate) fn name(&self) -> &'static str {
-        let service = self.call.strip_prefix("/runyard.").and_then(|path| path.rsplit_once('.'));
-        service.map_or(self.call, |(_, name)| name)
+        let service = self.path.strip_prefix("/runyard.").and_then(|path| path.rsplit_once('.'));
+        service.map_or(self.path, |(_, name)| name)
     }
     const fn subject_field(self, subject_field: u32) -> Self {
         Self { subject_field, ..self }
@@ -156,10 +156,10 @@ impl RpcPolicy {
         Self { is_audited: true, ..self }
     }
     const fn exempt_from_memory_limit(self) -> Self {
-        Self { gives_back: true, ..self }
+        Self { is_exempt_from_memory_limit: true, ..self }
     }
     const fn long_running(self) -> Self {
-        Self { is_long: true, ..self }
+        Self { is_long_running: true, ..self }
     }
     const fn follower_read(self) -> Self {
         Self { consistency: ReadConsistency::AnyCoordinator, ..self }
@@ -185,7 +185,7 @@ impl RpcPolicy {
         scope: RoleScope,
     ) -> Self {
         let required = RequiredRole { role: Some(role), scope };
-        Self { also: Some(ConditionalRole { field, words: condition, need: required }), ..self }
+        Self { conditional_role: Some(ConditionalRole { field, condition, required }), ..self }
     }
 }
 
@@ -201,10 +201,10 @@ const fn blob_rpc(path: &'static str, role: Role) -> RpcPolicy {
 
 /// Any user with a valid token, regardless of role.
 const ANY_USER: CallerKind =
-    CallerKind::Users(RequiredRole { role: None, scope: RoleScope::Somewhere });
+    CallerKind::Users(RequiredRole { role: None, scope: RoleScope::AnyProject });
 
 /// The policies of all gRPC methods.
-pub(crate) const CALLS: &[RpcPolicy] = &[
+pub(crate) const RPCS: &[RpcPolicy] = &[
     // The service sets the audit subject, because it assigns the run's name.
     users("/runyard.v1.Runs/Submit", Submitter, RoleScope::Project).audited(),
     users("/runyard.v1.Runs/Plan", Viewer, RoleScope::Project),
@@ -236,7 +236,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .stale_read()
         .traffic(Stream)
         .subject_field(2)
-        .role_if_set(10, "for agent logs (`system`)", Operator, RoleScope::All),
+        .role_if_set(10, "for agent logs (`system`)", Operator, RoleScope::AllProjects),
     users("/runyard.v1.Runs/Metrics", Viewer, RoleScope::Project).stale_read(),
     // Only the leader has what MLflow clients have logged.
     users("/runyard.v1.Experiments/SearchRuns", Viewer, RoleScope::Project),
@@ -416,14 +416,14 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.v1.Fleet/CreateLoginCode", ANY_USER)
         .exempt_from_memory_limit()
         .audited(),
-    users("/runyard.v1.Fleet/ListNodes", Viewer, RoleScope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/GetNode", Viewer, RoleScope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/CheckNode", Operator, RoleScope::All).subject_field(1),
-    users("/runyard.v1.Fleet/NodeCache", Operator, RoleScope::All)
+    users("/runyard.v1.Fleet/ListNodes", Viewer, RoleScope::AnyProject).stale_read(),
+    users("/runyard.v1.Fleet/GetNode", Viewer, RoleScope::AnyProject).stale_read(),
+    users("/runyard.v1.Fleet/CheckNode", Operator, RoleScope::AllProjects).subject_field(1),
+    users("/runyard.v1.Fleet/NodeCache", Operator, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Either(2, "prune", "look")]),
-    users("/runyard.v1.Fleet/UpgradeNodes", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/UpgradeNodes", Admin, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
         .audit_fields(&[
@@ -431,34 +431,34 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
             AuditField::Number(6, "max_unavailable_percent"),
             AuditField::Number(7, "settle_ms"),
         ]),
-    users("/runyard.v1.Fleet/GetUpgrade", Viewer, RoleScope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/SteerUpgrade", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/GetUpgrade", Viewer, RoleScope::AnyProject).stale_read(),
+    users("/runyard.v1.Fleet/SteerUpgrade", Admin, RoleScope::AllProjects)
         .exempt_from_memory_limit()
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Text(2, "reason")]),
-    users("/runyard.v1.Fleet/ListCertificates", Viewer, RoleScope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/RotateAuthority", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/ListCertificates", Viewer, RoleScope::AnyProject).stale_read(),
+    users("/runyard.v1.Fleet/RotateAuthority", Admin, RoleScope::AllProjects)
         .audited()
         .audit_fields(&[AuditField::Flag(1, "finish"), AuditField::Flag(2, "force")]),
-    users("/runyard.v1.Fleet/RotateCertificate", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/RotateCertificate", Admin, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Text(2, "peer")]),
-    users("/runyard.v1.Fleet/SetEligibility", Operator, RoleScope::All)
+    users("/runyard.v1.Fleet/SetEligibility", Operator, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Text(2, "eligibility"), AuditField::Text(3, "reason")]),
-    users("/runyard.v1.Fleet/TaintNode", Operator, RoleScope::All)
+    users("/runyard.v1.Fleet/TaintNode", Operator, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Text(2, "add"), AuditField::Text(3, "remove")]),
-    users("/runyard.v1.Fleet/LabelNode", Operator, RoleScope::All)
+    users("/runyard.v1.Fleet/LabelNode", Operator, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Text(2, "add"), AuditField::Text(3, "remove")]),
-    users("/runyard.v1.Fleet/ListMaintenance", Viewer, RoleScope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/PlanMaintenance", Operator, RoleScope::All)
+    users("/runyard.v1.Fleet/ListMaintenance", Viewer, RoleScope::AnyProject).stale_read(),
+    users("/runyard.v1.Fleet/PlanMaintenance", Operator, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
         .audit_fields(&[
@@ -467,15 +467,15 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
             AuditField::Number(4, "lasts_ms"),
             AuditField::Text(6, "reason"),
         ]),
-    users("/runyard.v1.Fleet/CancelMaintenance", Operator, RoleScope::All)
+    users("/runyard.v1.Fleet/CancelMaintenance", Operator, RoleScope::AllProjects)
         .audited()
         .audit_fields(&[AuditField::Number(1, "number")]),
-    users("/runyard.v1.Fleet/RemoveNode", Operator, RoleScope::All)
+    users("/runyard.v1.Fleet/RemoveNode", Operator, RoleScope::AllProjects)
         .exempt_from_memory_limit()
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Flag(2, "force")]),
-    users("/runyard.v1.Fleet/StopOrphan", Operator, RoleScope::All)
+    users("/runyard.v1.Fleet/StopOrphan", Operator, RoleScope::AllProjects)
         .exempt_from_memory_limit()
         .subject_field(2)
         .audited()
@@ -498,7 +498,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Text(3, "role"), AuditField::Flag(4, "disabled")]),
-    users("/runyard.v1.Fleet/RemoveUser", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/RemoveUser", Admin, RoleScope::AllProjects)
         .exempt_from_memory_limit()
         .subject_field(1)
         .audited(),
@@ -508,9 +508,9 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .exempt_from_memory_limit()
         .subject_field(2)
         .audited(),
-    users("/runyard.v1.Fleet/RotateSealingKey", Admin, RoleScope::All).audited(),
-    users("/runyard.v1.Fleet/ListQuotas", Viewer, RoleScope::Somewhere).stale_read(),
-    users("/runyard.v1.Fleet/SetQuota", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/RotateSealingKey", Admin, RoleScope::AllProjects).audited(),
+    users("/runyard.v1.Fleet/ListQuotas", Viewer, RoleScope::AnyProject).stale_read(),
+    users("/runyard.v1.Fleet/SetQuota", Admin, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
         .audit_fields(&[
@@ -525,43 +525,47 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
             AuditField::Number(10, "weight"),
         ]),
     // Only the leader knows the reservations, on which the order depends.
-    users("/runyard.v1.Fleet/GetQueue", Viewer, RoleScope::Somewhere),
-    users("/runyard.v1.Fleet/GetUsage", Viewer, RoleScope::Somewhere).follower_read(),
+    users("/runyard.v1.Fleet/GetQueue", Viewer, RoleScope::AnyProject),
+    users("/runyard.v1.Fleet/GetUsage", Viewer, RoleScope::AnyProject).follower_read(),
     // Each coordinator has its own audit log.
-    users("/runyard.v1.Fleet/Audit", Admin, RoleScope::All).follower_read().audited(),
-    users("/runyard.v1.Fleet/Backup", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/Audit", Admin, RoleScope::AllProjects).follower_read().audited(),
+    users("/runyard.v1.Fleet/Backup", Admin, RoleScope::AllProjects)
         .follower_read()
         .for_recovery()
         .audited(),
-    users("/runyard.v1.Fleet/MoveBlobs", Admin, RoleScope::All).subject_field(1).audited(),
-    users("/runyard.v1.Fleet/AddPeer", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/MoveBlobs", Admin, RoleScope::AllProjects).subject_field(1).audited(),
+    users("/runyard.v1.Fleet/AddPeer", Admin, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Flag(2, "two")]),
-    users("/runyard.v1.Fleet/ReplacePeer", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/ReplacePeer", Admin, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Text(2, "host")]),
-    users("/runyard.v1.Fleet/ListBackups", Admin, RoleScope::All).stale_read().for_recovery(),
-    users("/runyard.v1.Fleet/ScheduleBackups", Admin, RoleScope::All).audited().audit_fields(&[
-        AuditField::Number(1, "every_ms"),
-        AuditField::Number(2, "keep"),
-        AuditField::Flag(3, "off"),
-    ]),
-    users("/runyard.v1.Fleet/RemovePeer", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/ListBackups", Admin, RoleScope::AllProjects)
+        .stale_read()
+        .for_recovery(),
+    users("/runyard.v1.Fleet/ScheduleBackups", Admin, RoleScope::AllProjects)
+        .audited()
+        .audit_fields(&[
+            AuditField::Number(1, "every_ms"),
+            AuditField::Number(2, "keep"),
+            AuditField::Flag(3, "off"),
+        ]),
+    users("/runyard.v1.Fleet/RemovePeer", Admin, RoleScope::AllProjects)
         .exempt_from_memory_limit()
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Flag(2, "two")]),
-    users("/runyard.v1.Fleet/TransferLeader", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/TransferLeader", Admin, RoleScope::AllProjects)
         .exempt_from_memory_limit()
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Text(2, "to")]),
-    users("/runyard.v1.Fleet/Finalize", Admin, RoleScope::All)
+    users("/runyard.v1.Fleet/Finalize", Admin, RoleScope::AllProjects)
         .audited()
         .audit_fields(&[AuditField::Text(1, "oldest_agent")]),
-    RpcPolicy::new("/runyard.agent.v1.Enrol/Join", CallerKind::Newcomers).audited(),
+    RpcPolicy::new("/runyard.agent.v1.Enrol/Join", CallerKind::JoiningHosts).audited(),
     RpcPolicy::new("/runyard.agent.v1.Agent/Session", CallerKind::Agents).traffic(Control),
     RpcPolicy::new("/runyard.agent.v1.Agent/Heartbeat", CallerKind::Agents).traffic(Control),
     RpcPolicy::new("/runyard.agent.v1.Agent/Seal", CallerKind::Agents),
@@ -577,7 +581,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.agent.v1.Agent/CertifyGateway", CallerKind::Agents).audited(),
     // Audited by the service, which knows which worker the secrets are for.
     RpcPolicy::new("/runyard.agent.v1.Agent/Secrets", CallerKind::Agents),
-    RpcPolicy::new("/runyard.peer.v1.Group/Enter", CallerKind::Newcomers).audited(),
+    RpcPolicy::new("/runyard.peer.v1.Group/Enter", CallerKind::JoiningHosts).audited(),
     RpcPolicy::new("/runyard.peer.v1.Peer/Deliver", CallerKind::Peers),
     RpcPolicy::new("/runyard.peer.v1.Peer/Snapshot", CallerKind::Peers),
     RpcPolicy::new("/runyard.peer.v1.Peer/Announce", CallerKind::Peers),
@@ -601,15 +605,15 @@ pub(crate) const ROUTES: &[RpcPolicy] = &[
     RpcPolicy::new("/logout", CallerKind::Everybody),
     // The handler verifies the webhook's signature.
     RpcPolicy::new("/hooks/{project}/{repository}", CallerKind::Everybody),
-    users("/metrics", Viewer, RoleScope::All).exempt_from_memory_limit(),
+    users("/metrics", Viewer, RoleScope::AllProjects).exempt_from_memory_limit(),
     RpcPolicy::new("/api/v1/status", ANY_USER),
     RpcPolicy::new("/api/v1/me", ANY_USER).exempt_from_memory_limit(),
     // The method's own rule applies as well.
     RpcPolicy::new("/api/v1/rpc/{*method}", ANY_USER).exempt_from_memory_limit().traffic(Stream),
     users("/api/v1/runs", Viewer, RoleScope::Project),
     users("/api/v1/runs/{run}", Viewer, RoleScope::Project),
-    users("/api/v1/nodes", Viewer, RoleScope::Somewhere),
-    users("/api/v1/nodes/{node}", Viewer, RoleScope::Somewhere),
+    users("/api/v1/nodes", Viewer, RoleScope::AnyProject),
+    users("/api/v1/nodes/{node}", Viewer, RoleScope::AnyProject),
     users("/api/v1/models", Viewer, RoleScope::Project),
     users("/api/v1/models/{model}", Viewer, RoleScope::Project),
     users("/api/v1/datasets", Viewer, RoleScope::Project),
@@ -630,7 +634,7 @@ pub(crate) const ROUTES: &[RpcPolicy] = &[
 
 /// Returns the policy of an RPC or route, by exact path.
 pub(crate) fn find(policies: &'static [RpcPolicy], path: &str) -> Option<&'static RpcPolicy> {
-    policies.iter().find(|policy| policy.call == path)
+    policies.iter().find(|policy| policy.path == path)
 }
 
 /// Returns the rule for the path of a request that has not been routed yet.
@@ -638,10 +642,10 @@ pub(crate) fn find(policies: &'static [RpcPolicy], path: &str) -> Option<&'stati
 /// A route that ends in `{*name}` matches every path below it. Routes with other parameters are not matched, so they
 /// must keep the default consistency and traffic class.
 pub(crate) fn for_path(path: &str) -> Option<&'static RpcPolicy> {
-    find(CALLS, path).or_else(|| {
-        ROUTES.iter().find(|policy| match policy.call.split_once("{*") {
+    find(RPCS, path).or_else(|| {
+        ROUTES.iter().find(|policy| match policy.path.split_once("{*") {
             Some((prefix, _)) => path.starts_with(prefix),
-            None => policy.call == path,
+            None => policy.path == path,
         })
     })
 }
@@ -669,10 +673,10 @@ mod tests {
     fn routes_have_no_policy_that_would_be_ignored() {
         for rule in ROUTES {
             // Followers serve reads over gRPC only.
-            assert_eq!(rule.consistency, ReadConsistency::Leader, "{}", rule.call);
-            let path = rule.call.replace(['{', '*', '}'], "");
+            assert_eq!(rule.consistency, ReadConsistency::Leader, "{}", rule.path);
+            let path = rule.path.replace(['{', '*', '}'], "");
             let traffic = for_path(&path).map_or(TrafficClass::Default, |found| found.traffic);
-            assert_eq!(traffic, rule.traffic, "{}", rule.call);
+            assert_eq!(traffic, rule.traffic, "{}", rule.path);
         }
     }
 }

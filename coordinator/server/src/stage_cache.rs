@@ -50,7 +50,7 @@ pub(crate) fn entries(
     store: &BlobStore,
     project: &ProjectName,
 ) -> Result<Vec<StageCacheEntry>, StoreError> {
-    let objects = store.ac_entries(project)?;
+    let objects = store.list_actions(project)?;
     // Other action objects, such as a sweep's points, refer to no blobs.
     Ok(objects
         .into_iter()
@@ -67,7 +67,7 @@ pub(crate) fn find(
 ) -> Option<StageCacheEntry> {
     // A new leader may not have all entries yet.
     store.check_caught_up().ok()?;
-    let bytes = store.ac_get(project, key)?;
+    let bytes = store.get_action(project, key)?;
     let mut entry: StageCacheEntry = decode("a cached result", &bytes).ok()?;
     let has_all_outputs = entry
         .result
@@ -79,7 +79,7 @@ pub(crate) fn find(
     if has_all_outputs && now.saturating_sub(entry.last_used_ms()) > USE_PRECISION_MS {
         entry.used_ms = Some(now);
         // If this fails, the entry merely expires earlier.
-        let _ = store.ac_put(project, key, &encode(&entry));
+        let _ = store.put_action(project, key, &encode(&entry));
     }
     has_all_outputs.then_some(entry)
 }
@@ -94,12 +94,15 @@ pub(crate) fn adopt(
     let trust = RunTrust::of(state, run);
     let code = Some(ResultCode::of(run));
     // If this fails, a later commit computes the result again.
-    let _ =
-        store.ac_put(&run.project, key, &encode(&StageCacheEntry { trust, code, ..entry.clone() }));
+    let _ = store.put_action(
+        &run.project,
+        key,
+        &encode(&StageCacheEntry { trust, code, ..entry.clone() }),
+    );
 }
 
 /// Caches the results of those `attempts` that succeeded and whose stage is cacheable.
-pub(crate) async fn remember(
+pub(crate) async fn store_results(
     replicated: &ReplicatedState,
     store: &Arc<BlobStore>,
     attempts: &[AttemptKey],
@@ -116,7 +119,7 @@ pub(crate) async fn remember(
     let write_task = blocking(move || {
         for (project, key, entry) in entries {
             // A failure here only costs a later recomputation.
-            let put = || store.ac_put(&project, &key, &encode(&entry));
+            let put = || store.put_action(&project, &key, &encode(&entry));
             if let Err(error) = store.without_waiting(put) {
                 tracing::warn!(attempt = entry.attempt, %error, "failed to cache task result");
             }
@@ -158,7 +161,7 @@ fn entry_for_attempt(
 }
 
 /// Returns whether the cache is consulted for a task.
-pub(crate) fn is_asked(state: &State, key: &TaskKey) -> bool {
+pub(crate) fn is_consulted(state: &State, key: &TaskKey) -> bool {
     let run = key.run().and_then(|run| state.run(&key.project, run));
     run.is_some_and(|run| !run.no_cache)
         && state.tasks.get(key).is_some_and(|task| may_cache(state, task))
@@ -206,7 +209,7 @@ mod tests {
             trust: Default::default(),
             code: None,
         };
-        store.ac_put(&project, &key, &encode(&entry)).expect("written");
+        store.put_action(&project, &key, &encode(&entry)).expect("written");
         let last_used = || entries(&store, &project).expect("listed")[0].last_used_ms();
         assert!(find(&store, &project, &key).is_none());
         assert_eq!(last_used(), 7);
@@ -234,7 +237,7 @@ mod tests {
             env.ok(Command::ResolveTasks(ResolveTasks { items: vec![(task(&name), queue)] }));
             let attempt = env.place(&name, &["n1"]);
             env.finish(attempt.clone(), Outcome::Succeeded, 0, TaskResult::default());
-            assert!(is_asked(&env.state, &attempt.task));
+            assert!(is_consulted(&env.state, &attempt.task));
             assert_eq!(entry_for_attempt(&env.state, &attempt).is_none(), is_fork);
         }
     }

@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
-use runyard_datadir::blob_dir::forget;
+use runyard_datadir::blob_dir::remove_setting;
 use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_datadir::error::InitError;
 use runyard_datadir::shared_blob_dir::SharedBlobDirError;
@@ -70,7 +70,7 @@ pub async fn start(
     // An online blob migration could not be finished. The blobs were only copied, so the old
     // directory still has them all.
     tracing::error!(to = %target, why = %reason, "failed to move blobs; keeping the current blob directory");
-    forget(&config.dir)?;
+    remove_setting(&config.dir)?;
     Box::pin(try_start(config, shutdown, Some((target, reason)))).await
 }
 
@@ -90,7 +90,7 @@ async fn try_start(
     // Raise the limit before the listener derives its connection limit from it.
     let descriptors = raise_descriptor_limit();
     let memory_max = config.memory_bytes.unwrap_or_else(memory::limit);
-    let limits = ListenerLimits::of(descriptors).within(memory_max);
+    let limits = ListenerLimits::for_descriptor_limit(descriptors).capped_by_memory(memory_max);
 
     let stop_reason = Arc::new(OnceLock::new());
     let counters = Arc::<EventCounters>::default();
@@ -114,13 +114,13 @@ async fn try_start(
     let peer_transport = recovered.peer_listener.as_ref().map(|peers| &peers.transport);
     let base = BaseContext {
         replicated: ReplicatedState::new(recovered.consensus, recovered.published),
-        group: Arc::clone(&cluster),
+        identity: Arc::clone(&cluster),
         store: Arc::new(recovered.store),
         leader_tracking: Arc::default(),
-        identity: recovered.identity,
+        server_identity: recovered.identity,
         audit: Arc::new(open_audit_log(&config.dir)?),
-        admission: Arc::new(AdmissionControl::within(memory_max)),
-        disks: Arc::new(DiskMonitor::with(&read_model)),
+        admission: Arc::new(AdmissionControl::for_memory_limit(memory_max)),
+        disks: Arc::new(DiskMonitor::with_read_model(&read_model)),
         read_model,
         metric_summaries: Arc::new(SummaryCache::new(config.dir.join("metric-summaries"))),
         auth_failures: Arc::default(),
@@ -128,21 +128,23 @@ async fn try_start(
         blob_migration: Arc::new(
             BlobMigration::new(config.dir.clone(), config.peer_listen, stop.clone())
                 .with_store_number(recovered.store_number)
-                .after(failed_move),
+                .with_startup_failure(failed_move),
         ),
         repository_access: Arc::new(RepositoryAccess::new(
             config.dir.join("repositories"),
             cluster,
         )),
         node_timeouts: config.node_timeouts,
-        links: peer_transport.cloned(),
-        peer_address: peer_transport.map(|transport| transport.own().address.clone()),
+        peer_transport: peer_transport.cloned(),
+        peer_address: peer_transport.map(|transport| transport.local_peer().address.clone()),
     };
 
     let (ctx, dir) = (base.ctx(), config.dir.clone());
-    blocking(move || versions::pre_upgrade_backup(&ctx.replicated, &ctx.store, &ctx.group, &dir))
-        .await
-        .map_err(ServerError::task_failed("creating the pre-upgrade backup"))??;
+    blocking(move || {
+        versions::pre_upgrade_backup(&ctx.replicated, &ctx.store, &ctx.identity, &dir)
+    })
+    .await
+    .map_err(ServerError::task_failed("creating the pre-upgrade backup"))??;
 
     let tracker = TaskTracker::new();
     let peer_address = recovered.peer_listener.as_ref().map(|peers| peers.listener.local_addr());
@@ -152,7 +154,7 @@ async fn try_start(
             (start_leader_tasks(&ctx, &base, &tracker, &stop).await, stop)
         }
         Some(peers) => {
-            peers.serve(&base, recovered.leaders, &tracker, listener.reloader(), stop).await?
+            peers.serve(&base, recovered.leaders, &tracker, listener.control(), stop).await?
         }
     };
     start_background_tasks(&base, config.dir, certificate, &tracker, &stop);
@@ -164,7 +166,7 @@ async fn try_start(
             .serve_with_incoming_shutdown(listener, async move { stopping.cancelled().await })
             .await
     });
-    tracing::info!(%address, group = base.group.id, "serving");
+    tracing::info!(%address, group = base.identity.id, "serving");
     Ok(RunningServer { address, peer_address, serving, tracker, stop, shutdown, stop_reason, base })
 }
 
@@ -182,7 +184,7 @@ async fn listen_for_clients(
     let listener =
         listen_with_limits(config.listen, Audience::UsersAndAgents, &tls, limits).await?;
     let certificate =
-        ListenerCertificate::new(CertificateSubject::Server(hosts), listener.reloader(), &tls)?;
+        ListenerCertificate::new(CertificateSubject::Server(hosts), listener.control(), &tls)?;
     Ok((listener, certificate))
 }
 
@@ -198,7 +200,7 @@ fn cluster_identity(
     let host = config.hosts.first().cloned().unwrap_or_else(|| address.ip().to_string());
     ClusterIdentity {
         authorities: ArcSwap::from_pointee(authorities),
-        sealer: key_store,
+        key_store,
         id: identity.group.clone(),
         peer: identity.peer,
         generation,
@@ -207,8 +209,8 @@ fn cluster_identity(
         } else {
             config.hosts.iter().map(|host| format!("{host}:{}", address.port())).collect()
         },
-        page: format!("https://{host}:{}/", address.port()),
-        program: config.program.clone(),
+        web_url: format!("https://{host}:{}/", address.port()),
+        executable: config.program.clone(),
         started_ms: wall_ms(),
         certificates: Default::default(),
     }
@@ -229,30 +231,29 @@ fn start_background_tasks(
     stop: &CancellationToken,
 ) {
     let wal_dir = directory::raft_dir(&dir);
-    let monitor_disks =
-        Arc::clone(&base.disks).keep(wal_dir, Arc::clone(&base.store), stop.clone());
+    let monitor_disks = Arc::clone(&base.disks).run(wal_dir, Arc::clone(&base.store), stop.clone());
     drop(task::spawn("disks", tracker.track_future(monitor_disks)));
 
     // Followers maintain the read model too, because they may have to take over and building it is
     // slow.
-    let update_read_model = read_model_updater::follow(
+    let update_read_model = read_model_updater::keep_updated(
         base.ctx().history_context(),
-        base.group.id_and_generation(),
+        base.identity.id_and_generation(),
         stop.clone(),
     );
     drop(task::spawn("read-model", tracker.track_future(update_read_model)));
     let count_events =
-        counters::follow(Arc::clone(&base.counters), base.replicated.clone(), stop.clone());
+        counters::count_events(Arc::clone(&base.counters), base.replicated.clone(), stop.clone());
     drop(task::spawn("tally", tracker.track_future(count_events)));
 
-    let warn_of_expiry = expiry::warn_daily(Arc::clone(&base.group), stop.clone());
+    let warn_of_expiry = expiry::warn_daily(Arc::clone(&base.identity), stop.clone());
     drop(task::spawn("expiry", tracker.track_future(warn_of_expiry)));
     let renew_certificate =
-        certificate_renewal::run(certificate, Arc::clone(&base.group), stop.clone());
+        certificate_renewal::run(certificate, Arc::clone(&base.identity), stop.clone());
     drop(task::spawn("certificate", tracker.track_future(renew_certificate)));
     let update_authorities = authority_updates::follow(
         base.replicated.clone(),
-        Arc::clone(&base.group),
+        Arc::clone(&base.identity),
         dir,
         stop.clone(),
     );

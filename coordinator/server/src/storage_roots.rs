@@ -23,13 +23,13 @@ pub(crate) use sources::{RootSources, RootsError};
 use crate::grpc_status::status;
 
 /// Visits the roots of one project. Blocks, and fails if a root may have been left out.
-pub(crate) fn roots(
+pub(crate) fn visit_roots(
     state: &State,
     store: &BlobStore,
     project: &ProjectName,
     mut visit: impl FnMut(StorageRoot<'_>),
 ) -> Result<(), RootsError> {
-    RootSources::load(state, store)?.roots(project, &mut visit)
+    RootSources::load(state, store)?.visit_roots(project, &mut visit)
 }
 
 /// Expires the project's data that is past its retention, which removes it from the roots.

@@ -102,7 +102,7 @@ impl TestServer {
         let written = written.expect("written");
         let view = self.ctx.replicated.linearizable_view().await.expect("it leads");
         let archive = ArchiveRuns {
-            copies: view.state.archived_runs_digest(&project, runs),
+            copied_digest: view.state.archived_runs_digest(&project, runs),
             project,
             runs: runs.to_vec(),
             events_to: (0, 0),
@@ -110,7 +110,7 @@ impl TestServer {
             to: written.end,
             manifest: written.manifest,
             replicas: Vec::new(),
-            behind: None,
+            base_manifest: None,
         };
         self.propose(Command::ArchiveRuns(archive)).await;
     }
@@ -133,7 +133,7 @@ impl TestServer {
         AuthzContext {
             token: self.token_id.clone(),
             role: Some(Role::Viewer),
-            place: AuthzScope::All,
+            scope: AuthzScope::AllProjects,
         }
     }
 
@@ -195,7 +195,8 @@ async fn coordinator_in(
 ) -> (ServerContext, tempfile::TempDir) {
     let raft: PathBuf = dir.path().join("raft");
     let (group, peer) = (ClusterId(7), PeerId(1));
-    let founding = BootstrapConfig { group, peer, generation: 1, voters, segment_bytes: 1 << 20 };
+    let founding =
+        BootstrapConfig { cluster_id: group, peer, generation: 1, voters, segment_bytes: 1 << 20 };
     let made = match state.map(encode_state) {
         None => runyard_consensus::init(&raft, &OsDisk, &founding),
         Some(state) => runyard_consensus::init_from_snapshot(&raft, &OsDisk, &founding, &state),
@@ -212,10 +213,10 @@ async fn coordinator_in(
     });
     let replicated = ReplicatedState::new(handle.await.expect("no panic"), published);
     let group = Arc::new(ClusterIdentity {
-        authorities: ArcSwap::from_pointee(CaSet::alone(
+        authorities: ArcSwap::from_pointee(CaSet::single(
             Ca::create("test", SystemTime::now()).expect("a CA"),
         )),
-        sealer: EncryptionKeyStore::new(
+        key_store: EncryptionKeyStore::new(
             EncryptionKey::generate().expect("random bytes"),
             dir.path().to_owned(),
         ),
@@ -223,8 +224,8 @@ async fn coordinator_in(
         peer: 1,
         generation: 1,
         addresses: vec![HOST.to_owned()],
-        page: format!("https://{HOST}/"),
-        program: PathBuf::from("/bin/false"),
+        web_url: format!("https://{HOST}/"),
+        executable: PathBuf::from("/bin/false"),
         started_ms: 1,
         certificates: Default::default(),
     });
@@ -232,13 +233,13 @@ async fn coordinator_in(
     let ctx = ServerContext {
         tracking: crate::tracking::open(&replicated, &store),
         replicated,
-        live: Arc::new(LeaderSoftState::new()),
+        soft_state: Arc::new(LeaderSoftState::new()),
         store,
-        tails: Arc::default(),
-        checkups: Arc::default(),
-        caches: Arc::default(),
+        log_tails: Arc::default(),
+        check_reports: Arc::default(),
+        cache_reports: Arc::default(),
         exec_tunnels: Arc::default(),
-        surveys: Arc::default(),
+        fingerprint_lookups: Arc::default(),
         login_codes: Arc::default(),
         connectivity: Arc::default(),
         read_model: Arc::new(ReadModel::open(&dir.path().join("read-model"))),
@@ -248,9 +249,9 @@ async fn coordinator_in(
             dir.path().join("repositories"),
             Arc::clone(&group),
         )),
-        group,
+        identity: group,
         audit: Arc::new(AuditLog::open(dir.path().join("audit")).expect("a thread")),
-        admission: Arc::new(AdmissionControl::within(u64::MAX)),
+        admission: Arc::new(AdmissionControl::for_memory_limit(u64::MAX)),
         disks: Arc::default(),
         auth_failures: Arc::default(),
         counters: Arc::default(),
@@ -259,7 +260,7 @@ async fn coordinator_in(
             "127.0.0.1:0".parse().expect("an address"),
             CancellationToken::new(),
         )),
-        links: None,
+        peer_transport: None,
     };
     (ctx, dir)
 }

@@ -92,7 +92,7 @@ impl TrackingHost for ReplicatedHost {
             Command::SetTrackingRoot(SetTrackingRoot { project: project.clone(), from, to });
         Box::pin(async move {
             self.replicated.propose(command).await.map(drop).map_err(|error| match error {
-                ProposalError::NoRoom { .. } => TrackingError::Refused(error.to_string()),
+                ProposalError::DiskFull { .. } => TrackingError::Refused(error.to_string()),
                 error => {
                     TrackingError::Unavailable(grpc_status::status(error).message().to_owned())
                 }
@@ -113,7 +113,8 @@ impl TrackingHost for ReplicatedHost {
             return Ok(());
         }
 
-        let checked = view.state.check_stored(project, ByteSize(self.store.stored_bytes(project)));
+        let checked =
+            view.state.check_storage_quota(project, ByteSize(self.store.stored_bytes(project)));
         checked.map_err(|refusal| TrackingError::Refused(refusal.to_string()))
     }
 

@@ -34,7 +34,7 @@ use axum::{Extension, Router, middleware};
 pub use self::previews::preview_child_main;
 use crate::auth;
 use crate::context::ServerContext;
-use crate::metrics::METRICS;
+use crate::metrics::METRICS_PATH;
 
 /// Maximum request body size in bytes. Except for webhooks and RPCs, which have their own limits, the
 /// only body is a login.
@@ -51,7 +51,7 @@ fn routes() -> Vec<(&'static str, MethodRouter<ServerContext>)> {
         ("/login", post(login::login)),
         ("/logout", post(login::logout)),
         (hooks::PATH, hooks::route()),
-        (METRICS, get(metrics::metrics)),
+        (METRICS_PATH, get(metrics::metrics)),
         ("/api/v1/status", get(api::status)),
         ("/api/v1/me", get(me::me)),
         ("/api/v1/rpc/{*method}", post(rpc::call)),
@@ -93,14 +93,14 @@ pub(crate) fn router(ctx: ServerContext, services: Router) -> Router {
 /// Returns the router for `/metrics` alone, which a non-leader serves itself, behind the same auth
 /// middleware.
 pub(crate) fn metrics_only_router(ctx: ServerContext) -> Router {
-    build_filtered_router(ctx, |path| path == METRICS)
+    build_filtered_router(ctx, |path| path == METRICS_PATH)
 }
 
 fn build_filtered_router(ctx: ServerContext, is_wanted: impl Fn(&str) -> bool) -> Router {
     let mut unguarded = Router::new();
     let mut guarded = Router::new();
     for (path, handler) in routes().into_iter().filter(|(path, _)| is_wanted(path)) {
-        let handler = auth::middleware::route(&ctx.auth_context(), path, handler);
+        let handler = auth::middleware::guard_route(&ctx.auth_context(), path, handler);
         if UNGUARDED.contains(&path) {
             unguarded = unguarded.route(path, handler);
         } else {

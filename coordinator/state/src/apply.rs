@@ -119,7 +119,7 @@ impl State {
     ///
     /// # Errors
     /// Returns the refusal.
-    pub fn try_out(&self, command: Command) -> Result<(), CommandError> {
+    pub fn dry_run(&self, command: Command) -> Result<(), CommandError> {
         let mut ctx = ApplyContext { index: 0, next_event: 0, events: Vec::new() };
         self.clone().dispatch(&mut ctx, command).map(drop)
     }

@@ -56,7 +56,7 @@ pub struct Entry {
 macro_rules! commands {
     (
         |$state:ident, $ctx:ident, $command:ident|
-        $($variant:ident($payload:ty) since $version:ident => $apply:expr;)*
+        $($variant:ident($payload:ty) since $version:ident, reserve($reserve:expr) => $apply:expr;)*
     ) => {
         /// A change to the replicated state.
         #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -69,6 +69,15 @@ macro_rules! commands {
             pub(crate) fn variant_version(&self) -> u32 {
                 match self {
                     $(Self::$variant(_) => $version,)*
+                }
+            }
+
+            /// Returns whether the command may use the WAL's reserve when the disk is full (F8): it
+            /// ends work, releases resources or records what happened, and starts nothing.
+            #[expect(unused_variables, reason = "most rows do not look at the payload")]
+            pub fn may_use_wal_reserve(&self) -> bool {
+                match self {
+                    $(Self::$variant($command) => $reserve,)*
                 }
             }
 
@@ -86,107 +95,116 @@ macro_rules! commands {
     };
 }
 
-// Each row: the variant, the state version that introduced it, and its handler in `apply`.
+// Each row: the variant, the state version that introduced it, whether it may use the disk
+// reserve, and its handler in `apply`.
 // Variants are stored in the log. Add new ones at the end, and never rename or reorder them.
 commands! {
     |state, ctx, command|
-    SubmitRun(Box<SubmitRun>) since V1 => state.submit_run(ctx, *command);
-    CancelRun(CancelRun) since V1 => state.cancel_run(ctx, &command);
-    RetryRun(RetryRun) since V1 => state.retry_run(ctx, &command);
-    ResolveTasks(ResolveTasks) since V1 => Ok(state.resolve_tasks(ctx, command));
-    AddReferenceTask(AddReferenceTask) since V1 => state.add_reference_task(ctx, command);
-    Place(Vec<Placement>) since V1 => Ok(state.place(ctx, command));
-    ReportWorkers(ReportWorkers) since V1 => Ok(state.report_workers(ctx, command));
-    FinishAttempt(Box<FinishAttempt>) since V1 => state.finish_attempt(ctx, *command);
-    LoseAttempt(LoseAttempt) since V1 => state.lose_attempt(ctx, command);
-    StopAttempt(StopAttempt) since V1 => state.stop_attempt(ctx, &command);
-    FailTask(FailTask) since V1 => state.fail_task(ctx, &command);
-    Seal(SealSegment) since V1 => state.seal(&command);
-    DecideGate(Box<DecideGate>) since V1 => state.decide_gate(ctx, *command);
-    ApproveGate(ApproveGate) since V1 => state.approve_gate(ctx, command);
-    SetAlias(SetAlias) since V1 => state.set_alias(ctx, &command);
-    Deploy(Box<Deploy>) since V1 => state.deploy(ctx, *command);
-    AdvanceRevision(AdvanceRevision) since V1 => state.advance_revision(ctx, &command);
-    ReportRevision(ReportRevision) since V1 => state.report_revision(ctx, command);
-    Rollback(Rollback) since V1 => state.rollback(ctx, &command);
-    RemoveDeployment(RemoveDeployment) since V1 => state.remove_deployment(ctx, &command);
-    JoinNode(JoinNode) since V1 => state.join_node(ctx, command);
-    NodeHello(Box<NodeHello>) since V1 => state.node_hello(ctx, *command);
-    SetLiveness(SetLiveness) since V1 => state.set_liveness(ctx, command);
-    SetEligibility(SetEligibility) since V1 => state.set_eligibility(ctx, command);
-    SetHealth(SetHealth) since V1 => state.set_health(ctx, command);
-    SetOrphans(SetOrphans) since V1 => state.set_orphans(ctx, command);
-    StopOrphan(StopOrphan) since V1 => state.stop_orphan(ctx, command);
-    RemoveNode(RemoveNode) since V1 => state.remove_node(ctx, &command);
-    EnterPeer(JoinPeer) since V1 => state.join_peer(ctx, &command);
-    SetPeer(SetPeer) since V1 => state.set_peer(command);
-    RemovePeer(RemovePeer) since V1 => state.remove_peer(ctx, &command);
-    CreateToken(CreateToken) since V1 => state.create_token(ctx, command);
-    RevokeToken(RevokeToken) since V1 => state.revoke_token(ctx, &command);
-    RaiseTokenAlarm(RaiseTokenAlarm) since V1 => state.raise_token_alarm(ctx, command);
-    SetVersion(SetVersion) since V1 => state.set_version(ctx, command);
-    ArchiveRuns(ArchiveRuns) since V1 => state.archive_runs(command);
-    SetUser(SetUser) since V1 => state.set_user(ctx, command);
-    RemoveUser(RemoveUser) since V1 => state.remove_user(ctx, command);
-    IssueToken(IssueToken) since V1 => state.issue_token(ctx, command);
-    SetSecret(SetSecret) since V2 => state.set_secret(ctx, command);
-    RemoveSecret(RemoveSecret) since V2 => state.remove_secret(ctx, command);
-    SetQuota(SetQuota) since V2 => state.set_quota(ctx, command);
-    HaltPeer(HaltPeer) since V3 => state.halt_peer(ctx, &command);
-    BindToken(BindToken) since V3 => state.bind_token(command);
-    DeleteRun(DeleteRun) since V3 => state.delete_run(ctx, command);
-    RewriteArchive(RewriteArchive) since V3 => state.rewrite_archive(command);
-    ReplacePeer(ReplacePeer) since V3 => state.replace_peer(command);
-    SetSettings(SetSettings) since V3 => state.set_settings(ctx, command);
-    NoteBackup(RecordBackup) since V3 => Ok(state.apply_record_backup(ctx, command));
-    SetDevices(SetDevices) since V3 => state.set_devices(ctx, command);
-    SaveCheckpoint(SaveCheckpoint) since V3 => state.save_checkpoint(command);
-    LoseCheckpoint(LoseCheckpoint) since V3 => state.lose_checkpoint(ctx, &command);
-    EvictAttempt(EvictAttempt) since V3 => state.evict_attempt(ctx, &command);
-    DrainNode(DrainNode) since V3 => state.drain_node(ctx, command);
-    TaintNode(TaintNode) since V3 => state.taint_node(ctx, command);
-    PlanMaintenance(PlanMaintenance) since V3 => state.plan_maintenance(ctx, command);
-    CancelMaintenance(CancelMaintenance) since V3 => state.cancel_maintenance(ctx, command);
-    BeginMaintenance(u64) since V3 => state.begin_maintenance(ctx, command);
-    EndMaintenance(u64) since V3 => state.end_maintenance(ctx, command);
-    Preempt(Preempt) since V3 => state.preempt(ctx, command);
-    BeginUpgrade(BeginUpgrade) since V3 => state.begin_upgrade(ctx, command);
-    SteerUpgrade(ControlUpgrade) since V3 => state.steer_upgrade(ctx, command);
-    StepUpgrade(StepUpgrade) since V3 => state.step_upgrade(ctx, command);
-    LabelNode(LabelNode) since V3 => state.label_node(ctx, command);
-    SetAuthorities(Box<SetCaBundle>) since V3 => state.set_ca_bundle(ctx, *command);
-    SetSealingKey(Box<SetEncryptionKey>) since V3 => state.set_encryption_key(ctx, *command);
-    SealAnew(ReencryptSecret) since V3 => state.reencrypt_secret(command);
-    NoteStored(RecordStorageUsage) since V3 => Ok(state.record_storage_usage(ctx, command));
-    Once(Box<IdempotentCommand>) since V3 => state.once(ctx, *command);
-    SetApart(SetUnreachableNodes) since V3 => state.set_unreachable_nodes(ctx, command);
-    ChangeRepository(Box<ChangeRepository>) since V4 => state.change_repository(ctx, *command);
-    RecordPoll(RecordPoll) since V4 => state.record_poll(command);
-    ApproveRun(ApproveRun) since V4 => state.approve_run(ctx, command);
-    ApproveGateChanges(ApproveGateChanges) since V4 => state.approve_gate_changes(ctx, command);
-    DecideStage(DecideStage) since V4 => state.decide_stage(ctx, command);
-    ClearOutbox(ClearOutbox) since V4 => Ok(state.clear_outbox(&command));
-    AdvanceSweep(Box<AdvanceSweep>) since V4 => state.advance_sweep(ctx, *command);
-    ExtendSweep(ExtendSweep) since V4 => state.extend_sweep(ctx, command);
-    StopSweep(StopSweep) since V4 => state.stop_sweep(ctx, command);
-    LendReservation(LendReservation) since V4 => state.lend_reservation(command);
-    CondemnPacks(PackList) since V4 => Ok(state.condemn_packs(command));
-    ForgetPacks(PackList) since V4 => Ok(state.forget_packs(command));
-    AddDatasetVersion(Box<AddDatasetVersion>) since V4 => state.add_dataset_version(ctx, *command);
-    SetDatasetAlias(SetDatasetAlias) since V4 => state.set_dataset_alias(ctx, command);
-    RemoveDataset(RemoveDataset) since V4 => state.remove_dataset(ctx, command);
-    AddModelVersion(Box<AddModelVersion>) since V4 => state.add_model_version(ctx, *command);
-    UpdateModelVersion(UpdateModelVersion) since V4 => state.update_model_version(ctx, command);
-    SetRepositoryTriggers(SetRepositoryTriggers) since V4 => state.set_repository_triggers(ctx, command);
-    RefuseFiring(RefuseFiring) since V4 => state.refuse_firing(ctx, command);
-    RemoveDataTrigger(RemoveDataTrigger) since V4 => state.remove_data_trigger(ctx, command);
-    RecordBlobMove(RecordBlobMove) since V4 => state.record_blob_move(command);
-    SetRetention(SetRetention) since V4 => state.set_retention(ctx, command);
-    ExpireData(ExpireData) since V4 => Ok(state.expire_data(&command));
-    SetTrackingRoot(SetTrackingRoot) since V4 => state.set_tracking_root(command);
-    UpdateRevision(UpdateRevision) since V4 => state.update_revision(ctx, command);
-    ControlRollout(ControlRollout) since V4 => state.control_rollout(ctx, &command);
-    ChangeApiKeys(ChangeApiKeys) since V4 => state.change_api_keys(ctx, command);
-    RecordHang(Box<RecordHang>) since V4 => state.record_hang(ctx, *command);
-    ClearHang(AttemptKey) since V4 => state.clear_hang(ctx, &command);
+    SubmitRun(Box<SubmitRun>) since V1, reserve(false) => state.submit_run(ctx, *command);
+    CancelRun(CancelRun) since V1, reserve(true) => state.cancel_run(ctx, &command);
+    RetryRun(RetryRun) since V1, reserve(false) => state.retry_run(ctx, &command);
+    ResolveTasks(ResolveTasks) since V1, reserve(false) => Ok(state.resolve_tasks(ctx, command));
+    AddReferenceTask(AddReferenceTask) since V1, reserve(false) => state.add_reference_task(ctx, command);
+    Place(Vec<Placement>) since V1, reserve(false) => Ok(state.place(ctx, command));
+    ReportWorkers(ReportWorkers) since V1, reserve(true) => Ok(state.report_workers(ctx, command));
+    FinishAttempt(Box<FinishAttempt>) since V1, reserve(true) => state.finish_attempt(ctx, *command);
+    LoseAttempt(LoseAttempt) since V1, reserve(true) => state.lose_attempt(ctx, command);
+    StopAttempt(StopAttempt) since V1, reserve(true) => state.stop_attempt(ctx, &command);
+    FailTask(FailTask) since V1, reserve(true) => state.fail_task(ctx, &command);
+    Seal(SealSegment) since V1, reserve(true) => state.seal(&command);
+    DecideGate(Box<DecideGate>) since V1, reserve(false) => state.decide_gate(ctx, *command);
+    ApproveGate(ApproveGate) since V1, reserve(false) => state.approve_gate(ctx, command);
+    SetAlias(SetAlias) since V1, reserve(false) => state.set_alias(ctx, &command);
+    Deploy(Box<Deploy>) since V1, reserve(false) => state.deploy(ctx, *command);
+    AdvanceRevision(AdvanceRevision) since V1, reserve(command.to == RevisionStep::Retire)
+        => state.advance_revision(ctx, &command);
+    ReportRevision(ReportRevision) since V1, reserve(true) => state.report_revision(ctx, command);
+    Rollback(Rollback) since V1, reserve(true) => state.rollback(ctx, &command);
+    RemoveDeployment(RemoveDeployment) since V1, reserve(true) => state.remove_deployment(ctx, &command);
+    JoinNode(JoinNode) since V1, reserve(false) => state.join_node(ctx, command);
+    NodeHello(Box<NodeHello>) since V1, reserve(true) => state.node_hello(ctx, *command);
+    SetLiveness(SetLiveness) since V1, reserve(true) => state.set_liveness(ctx, command);
+    SetEligibility(SetEligibility) since V1, reserve(true) => state.set_eligibility(ctx, command);
+    SetHealth(SetHealth) since V1, reserve(true) => state.set_health(ctx, command);
+    SetOrphans(SetOrphans) since V1, reserve(true) => state.set_orphans(ctx, command);
+    StopOrphan(StopOrphan) since V1, reserve(true) => state.stop_orphan(ctx, command);
+    RemoveNode(RemoveNode) since V1, reserve(true) => state.remove_node(ctx, &command);
+    EnterPeer(JoinPeer) since V1, reserve(false) => state.join_peer(ctx, &command);
+    SetPeer(SetPeer) since V1, reserve(true) => state.set_peer(command);
+    RemovePeer(RemovePeer) since V1, reserve(true) => state.remove_peer(ctx, &command);
+    CreateToken(CreateToken) since V1, reserve(false) => state.create_token(ctx, command);
+    RevokeToken(RevokeToken) since V1, reserve(true) => state.revoke_token(ctx, &command);
+    // The alarm is also in the process log, and anyone with a token can raise any number of them.
+    RaiseTokenAlarm(RaiseTokenAlarm) since V1, reserve(false) => state.raise_token_alarm(ctx, command);
+    SetVersion(SetVersion) since V1, reserve(false) => state.set_version(ctx, command);
+    ArchiveRuns(ArchiveRuns) since V1, reserve(false) => state.archive_runs(command);
+    SetUser(SetUser) since V1, reserve(command.disabled == Some(true))
+        => state.set_user(ctx, command);
+    RemoveUser(RemoveUser) since V1, reserve(true) => state.remove_user(ctx, command);
+    IssueToken(IssueToken) since V1, reserve(false) => state.issue_token(ctx, command);
+    SetSecret(SetSecret) since V2, reserve(false) => state.set_secret(ctx, command);
+    RemoveSecret(RemoveSecret) since V2, reserve(true) => state.remove_secret(ctx, command);
+    SetQuota(SetQuota) since V2, reserve(false) => state.set_quota(ctx, command);
+    HaltPeer(HaltPeer) since V3, reserve(true) => state.halt_peer(ctx, &command);
+    BindToken(BindToken) since V3, reserve(false) => state.bind_token(command);
+    DeleteRun(DeleteRun) since V3, reserve(false) => state.delete_run(ctx, command);
+    RewriteArchive(RewriteArchive) since V3, reserve(false) => state.rewrite_archive(command);
+    ReplacePeer(ReplacePeer) since V3, reserve(false) => state.replace_peer(command);
+    SetSettings(SetSettings) since V3, reserve(false) => state.set_settings(ctx, command);
+    NoteBackup(RecordBackup) since V3, reserve(false) => Ok(state.apply_record_backup(ctx, command));
+    SetDevices(SetDevices) since V3, reserve(true) => state.set_devices(ctx, command);
+    SaveCheckpoint(SaveCheckpoint) since V3, reserve(true) => state.save_checkpoint(command);
+    LoseCheckpoint(LoseCheckpoint) since V3, reserve(true) => state.lose_checkpoint(ctx, &command);
+    EvictAttempt(EvictAttempt) since V3, reserve(true) => state.evict_attempt(ctx, &command);
+    DrainNode(DrainNode) since V3, reserve(true) => state.drain_node(ctx, command);
+    TaintNode(TaintNode) since V3, reserve(false) => state.taint_node(ctx, command);
+    PlanMaintenance(PlanMaintenance) since V3, reserve(false) => state.plan_maintenance(ctx, command);
+    CancelMaintenance(CancelMaintenance) since V3, reserve(true) => state.cancel_maintenance(ctx, command);
+    BeginMaintenance(u64) since V3, reserve(true) => state.begin_maintenance(ctx, command);
+    EndMaintenance(u64) since V3, reserve(true) => state.end_maintenance(ctx, command);
+    Preempt(Preempt) since V3, reserve(false) => state.preempt(ctx, command);
+    BeginUpgrade(BeginUpgrade) since V3, reserve(false) => state.begin_upgrade(ctx, command);
+    SteerUpgrade(ControlUpgrade) since V3, reserve(true) => state.control_upgrade(ctx, command);
+    StepUpgrade(StepUpgrade) since V3, reserve(true) => state.step_upgrade(ctx, command);
+    LabelNode(LabelNode) since V3, reserve(false) => state.label_node(ctx, command);
+    SetAuthorities(Box<SetCaBundle>) since V3, reserve(false) => state.set_ca_bundle(ctx, *command);
+    SetSealingKey(Box<SetEncryptionKey>) since V3, reserve(false) => state.set_encryption_key(ctx, *command);
+    SealAnew(ReencryptSecret) since V3, reserve(false) => state.reencrypt_secret(command);
+    NoteStored(RecordStorageUsage) since V3, reserve(false) => Ok(state.record_storage_usage(ctx, command));
+    Once(Box<IdempotentCommand>) since V3, reserve(command.command.may_use_wal_reserve())
+        => state.apply_idempotent(ctx, *command);
+    SetApart(SetUnreachableNodes) since V3, reserve(true) => state.set_unreachable_nodes(ctx, command);
+    ChangeRepository(Box<ChangeRepository>) since V4, reserve(matches!(command.change, RepositoryChange::Pause | RepositoryChange::Remove))
+        => state.change_repository(ctx, *command);
+    RecordPoll(RecordPoll) since V4, reserve(false) => state.record_poll(command);
+    ApproveRun(ApproveRun) since V4, reserve(false) => state.approve_run(ctx, command);
+    ApproveGateChanges(ApproveGateChanges) since V4, reserve(false) => state.approve_gate_changes(ctx, command);
+    DecideStage(DecideStage) since V4, reserve(false) => state.decide_stage(ctx, command);
+    ClearOutbox(ClearOutbox) since V4, reserve(true) => Ok(state.clear_outbox(&command));
+    AdvanceSweep(Box<AdvanceSweep>) since V4, reserve(false) => state.advance_sweep(ctx, *command);
+    ExtendSweep(ExtendSweep) since V4, reserve(false) => state.extend_sweep(ctx, command);
+    StopSweep(StopSweep) since V4, reserve(true) => state.stop_sweep(ctx, command);
+    LendReservation(LendReservation) since V4, reserve(false) => state.lend_reservation(command);
+    CondemnPacks(PackList) since V4, reserve(true) => Ok(state.condemn_packs(command));
+    ForgetPacks(PackList) since V4, reserve(true) => Ok(state.forget_packs(command));
+    AddDatasetVersion(Box<AddDatasetVersion>) since V4, reserve(false) => state.add_dataset_version(ctx, *command);
+    SetDatasetAlias(SetDatasetAlias) since V4, reserve(false) => state.set_dataset_alias(ctx, command);
+    RemoveDataset(RemoveDataset) since V4, reserve(true) => state.remove_dataset(ctx, command);
+    AddModelVersion(Box<AddModelVersion>) since V4, reserve(false) => state.add_model_version(ctx, *command);
+    UpdateModelVersion(UpdateModelVersion) since V4, reserve(false) => state.update_model_version(ctx, command);
+    SetRepositoryTriggers(SetRepositoryTriggers) since V4, reserve(false) => state.set_repository_triggers(ctx, command);
+    RefuseFiring(RefuseFiring) since V4, reserve(false) => state.refuse_firing(ctx, command);
+    RemoveDataTrigger(RemoveDataTrigger) since V4, reserve(true) => state.remove_data_trigger(ctx, command);
+    RecordBlobMove(RecordBlobMove) since V4, reserve(true) => state.record_blob_move(command);
+    SetRetention(SetRetention) since V4, reserve(true) => state.set_retention(ctx, command);
+    ExpireData(ExpireData) since V4, reserve(true) => Ok(state.expire_data(&command));
+    SetTrackingRoot(SetTrackingRoot) since V4, reserve(false) => state.set_tracking_root(command);
+    UpdateRevision(UpdateRevision) since V4, reserve(!matches!(command.update, RevisionUpdate::FinishStep { .. }))
+        => state.update_revision(ctx, command);
+    ControlRollout(ControlRollout) since V4, reserve(command.action == RolloutAction::Pause)
+        => state.control_rollout(ctx, &command);
+    ChangeApiKeys(ChangeApiKeys) since V4, reserve(matches!(command.change, ApiKeyChange::Remove { .. }))
+        => state.change_api_keys(ctx, command);
+    RecordHang(Box<RecordHang>) since V4, reserve(true) => state.record_hang(ctx, *command);
+    ClearHang(AttemptKey) since V4, reserve(true) => state.clear_hang(ctx, &command);
 }

@@ -40,6 +40,7 @@ mod task;
 mod task_input;
 mod token;
 mod trigger;
+mod trigger_kind;
 mod upgrade;
 mod usage;
 mod user;
@@ -105,6 +106,7 @@ pub use trigger::{
     Approval, ConcurrencyGroup, GroupName, PullRequestOrigin, ReleaseLine, RunPolicy, RunTrigger,
     TriggerEvent,
 };
+pub use trigger_kind::TriggerKind;
 pub use upgrade::{AgentBinary, NodeUpgrade, NodeUpgradeOrder, Upgrade, UpgradeState};
 pub(crate) use usage::DecayingUsage;
 pub use usage::{REPLICA_USER, RecentUsage, USAGE_DAY, UsageAccount, UsageLedger, UsageTotals};

@@ -24,7 +24,7 @@ pub struct Event {
 impl Event {
     /// Returns the project whose archive stores the event. Cluster-wide events are stored with
     /// `default`.
-    pub fn home(&self) -> ProjectName {
+    pub fn archive_project(&self) -> ProjectName {
         self.project.clone().unwrap_or_else(ProjectName::default_project)
     }
 }

@@ -55,7 +55,7 @@ fn check_allocations(state: &State, violations: &mut Vec<StateViolation>) {
                     rank: rank as u32,
                 };
                 let allocated = allocations.entry(worker.node.clone()).or_default();
-                if attempt.after.is_none() {
+                if attempt.predecessor.is_none() {
                     allocated.cpu.0 += task.resources.cpu.0;
                     allocated.memory.0 += task.resources.memory.0;
                 }
@@ -123,7 +123,8 @@ fn check_prefetch_chains(state: &State, violations: &mut Vec<StateViolation>) {
     let mut successors: BTreeMap<&NodeName, BTreeMap<AttemptKey, AttemptKey>> = BTreeMap::new();
     for task in state.tasks.values() {
         for attempt in task.attempts.iter().filter(|attempt| !attempt.is_released()) {
-            let (Some(predecessor_key), Some(worker)) = (&attempt.after, attempt.workers.first())
+            let (Some(predecessor_key), Some(worker)) =
+                (&attempt.predecessor, attempt.workers.first())
             else {
                 continue;
             };
@@ -142,7 +143,7 @@ fn check_prefetch_chains(state: &State, violations: &mut Vec<StateViolation>) {
                     "{key} waits for {predecessor_key}, whose allocation it cannot inherit"
                 )));
             }
-            if attempt.go || worker.phase == WorkerPhase::Running {
+            if attempt.may_start || worker.phase == WorkerPhase::Running {
                 violations.push(StateViolation(format!(
                     "{key} runs before {predecessor_key} is released"
                 )));
@@ -153,10 +154,10 @@ fn check_prefetch_chains(state: &State, violations: &mut Vec<StateViolation>) {
     }
 
     for node in state.nodes.values() {
-        if successors.remove(&node.name).unwrap_or_default() != node.next {
+        if successors.remove(&node.name).unwrap_or_default() != node.prefetch_successors {
             violations.push(StateViolation(format!(
                 "node {} has an incorrect index of prefetched attempts: {:?}",
-                node.name, node.next
+                node.name, node.prefetch_successors
             )));
         }
     }
@@ -208,7 +209,7 @@ fn check_tasks(state: &State, violations: &mut Vec<StateViolation>) {
 
             let is_running =
                 attempt.workers.iter().any(|worker| worker.phase == WorkerPhase::Running);
-            if is_running && !attempt.go {
+            if is_running && !attempt.may_start {
                 violations.push(StateViolation(format!(
                     "attempt {attempt_key} runs before its gang is prepared"
                 )));
@@ -256,9 +257,9 @@ fn check_checkpoints(
         let Some(progress) = &attempt.progress else { continue };
         let number = attempt.number;
         let ranks = attempt.workers.len();
-        retained += progress.saved.iter().filter(|checkpoint| checkpoint.whole).count();
+        retained += progress.saved.iter().filter(|checkpoint| checkpoint.is_complete).count();
 
-        let has_partial = progress.saved.iter().any(|checkpoint| !checkpoint.whole);
+        let has_partial = progress.saved.iter().any(|checkpoint| !checkpoint.is_complete);
         let is_unknown_rank = |rank: &u32| *rank as usize >= ranks;
         if (has_partial && attempt.outcome.is_some())
             || progress.from.as_ref().is_some_and(|from| from.attempt >= number)
@@ -302,7 +303,7 @@ fn check_replaceable_attempts(state: &State, violations: &mut Vec<StateViolation
 
 /// Checks that only queued tasks have preemption reservations.
 fn check_preemption_reservations(state: &State, violations: &mut Vec<StateViolation>) {
-    for key in state.rooms.keys().filter(|key| !state.queued.contains(*key)) {
+    for key in state.preemption_reservations.keys().filter(|key| !state.queued.contains(*key)) {
         violations
             .push(StateViolation(format!("{key} has a preemption reservation but is not queued")));
     }
@@ -331,9 +332,9 @@ fn check_runs(state: &State, violations: &mut Vec<StateViolation>) {
                 ..StageProgress::default()
             };
             for task in state.stage_tasks(project, name, stage) {
-                *actual.slot(task.state, task.trial().is_some()) += 1;
+                *actual.counter_mut(task.state, task.trial().is_some()) += 1;
                 let ended = task.attempts.iter().filter(|attempt| attempt.outcome.is_some());
-                ended.for_each(|attempt| actual.spent += attempt.spent(state.clock.wall));
+                ended.for_each(|attempt| actual.spent += attempt.resource_usage(state.clock.wall));
                 counted.insert(&task.key);
             }
             if actual != *progress {
@@ -377,11 +378,11 @@ fn check_runs(state: &State, violations: &mut Vec<StateViolation>) {
     }
 
     let expiries: BTreeSet<_> = state
-        .remembered
+        .submissions
         .iter()
         .map(|((principal, uid), record)| (record.until, principal.clone(), *uid))
         .collect();
-    if !expiries.iter().eq(state.forgotten_at.iter()) {
+    if !expiries.iter().eq(state.submission_expiries.iter()) {
         violations.push(StateViolation("the index of idempotency keys is wrong".into()));
     }
 
@@ -441,8 +442,8 @@ fn check_rollback_invariants(
     violations: &mut Vec<StateViolation>,
 ) {
     let name = &deployment.name;
-    if let Some(rolled_back) = deployment.leaving {
-        let current = deployment.serving.or(deployment.made_room);
+    if let Some(rolled_back) = deployment.rolling_back_from {
+        let current = deployment.serving.or(deployment.stopped_for_capacity);
         if current != Some(rolled_back) || rolled_back > deployment.latch {
             violations.push(StateViolation(format!(
                 "{name} is rolling back from revision {rolled_back}, but the current revision is {current:?} and \
@@ -508,7 +509,8 @@ fn check_archives(state: &State, violations: &mut Vec<StateViolation>) {
     for (project, archive) in state.archives.iter() {
         for (pipeline, archived) in &archive.pipelines {
             let are_merged = archived.runs.windows(2).all(|pair| pair[0].1 + 1 < pair[1].0);
-            let last_assigned = state.numbers.get(&(project.clone(), pipeline.clone())).copied();
+            let last_assigned =
+                state.run_numbers.get(&(project.clone(), pipeline.clone())).copied();
             let last = archived.runs.last().map(|(_, last)| *last);
             if !are_merged
                 || archived.runs.iter().any(|(first, last)| first > last)

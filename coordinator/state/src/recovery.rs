@@ -47,16 +47,21 @@ impl State {
             self.invalidate_token(&id, |token| token.revoked = true);
         }
 
-        let numbers: Vec<_> = self.numbers.iter().map(|(key, last)| (key.clone(), *last)).collect();
+        let numbers: Vec<_> =
+            self.run_numbers.iter().map(|(key, last)| (key.clone(), *last)).collect();
         for (key, last) in numbers {
-            self.numbers.insert_mut(key, last.saturating_add(RUNS_LOST_MAX));
+            self.run_numbers.insert_mut(key, last.saturating_add(RUNS_LOST_MAX));
         }
-        self.numbers_floor = self.numbers_floor.saturating_add(RUNS_LOST_MAX);
+        self.run_numbers_floor = self.run_numbers_floor.saturating_add(RUNS_LOST_MAX);
 
         // Gated on the state version: a follower with an older binary would drop the floor and
         // assign different numbers after its upgrade.
         if self.skips_forgotten_numbers() {
-            let newest = self.deployments.values().map(|deployment| deployment.newest()).max();
+            let newest = self
+                .deployments
+                .values()
+                .map(|deployment| deployment.newest_revision_number())
+                .max();
             let newest = newest.unwrap_or(0).max(self.revisions_floor);
             self.revisions_floor = newest.saturating_add(REVISIONS_LOST_MAX);
         }
@@ -90,7 +95,7 @@ impl State {
     /// Returns whether the cluster was ever re-bootstrapped, so that nodes may be running work that
     /// the state does not know.
     pub(crate) fn was_rebootstrapped(&self) -> bool {
-        self.numbers_floor > 0 && self.skips_forgotten_numbers()
+        self.run_numbers_floor > 0 && self.skips_forgotten_numbers()
     }
 
     /// Returns the attempts of `workers` that the state lost in a re-bootstrap.
@@ -107,14 +112,15 @@ impl State {
     /// a re-bootstrap.
     pub(crate) fn next_revision(&self, deployment: &Deployment) -> u32 {
         let floor = if self.skips_forgotten_numbers() { self.revisions_floor } else { 0 };
-        deployment.newest().max(floor) + 1
+        deployment.newest_revision_number().max(floor) + 1
     }
 
     /// Returns the key of the task's next attempt. Skips the numbers of forgotten attempts that a
     /// node still has, because the node would mistake the old worker, log and result for the new
     /// attempt's.
     pub fn next_attempt(&self, task: &Task) -> AttemptKey {
-        let mut next = AttemptKey { task: task.key.clone(), number: task.newest() + 1 };
+        let mut next =
+            AttemptKey { task: task.key.clone(), number: task.newest_attempt_number() + 1 };
         if self.was_rebootstrapped() {
             while self.nodes.values().any(|node| node.forgotten.contains(&next)) {
                 next.number += 1;

@@ -76,8 +76,10 @@ fn check_runs(state: &State, violation: &mut impl FnMut(String)) {
 
 /// Checks that no firing starts a run twice or closes a loop.
 fn check_triggers(state: &State, violation: &mut impl FnMut(String)) {
-    let first_runs =
-        state.runs.values().filter(|run| run.again.is_none() && run.policy.no_promote.is_none());
+    let first_runs = state
+        .runs
+        .values()
+        .filter(|run| run.resubmits.is_none() && run.policy.no_promote.is_none());
     let started =
         first_runs.filter_map(|run| Some((&run.name.pipeline, &**run.policy.firing.as_ref()?)));
     let pending = state.data_triggers.triggers.values().flat_map(|trigger| {

@@ -128,7 +128,7 @@ pub struct State {
     pub quotas: RedBlackTreeMapSync<ProjectName, Quota>,
     /// Projects that were reported to have reached their storage quota.
     #[serde(rename = "full", default, skip_serializing_if = "RedBlackTreeSetSync::is_empty")]
-    pub full: RedBlackTreeSetSync<ProjectName>,
+    pub at_storage_quota: RedBlackTreeSetSync<ProjectName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub settings: ClusterSettings,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -141,7 +141,7 @@ pub struct State {
     pub authorities: Option<Arc<CaBundle>>,
     /// The chain of rotated encryption keys. `None` means that the initial key is still in use.
     #[serde(rename = "sealing", default, skip_serializing_if = "Option::is_none")]
-    pub sealing: Option<Arc<EncryptionKeyChain>>,
+    pub encryption_keys: Option<Arc<EncryptionKeyChain>>,
     /// Maintenance windows by number.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub maintenance: RedBlackTreeMapSync<u64, Arc<Maintenance>>,
@@ -176,25 +176,25 @@ pub struct State {
     pub archives: RedBlackTreeMapSync<ProjectName, Arc<Archive>>,
     /// The highest run number assigned for each pipeline.
     #[serde(rename = "numbers")]
-    pub(crate) numbers: RedBlackTreeMapSync<(ProjectName, PipelineName), u64>,
+    pub(crate) run_numbers: RedBlackTreeMapSync<(ProjectName, PipelineName), u64>,
     /// Run numbers of pipelines that are not in `run_numbers` start after this. 0 until the cluster is
     /// re-bootstrapped.
     #[serde(rename = "numbers_floor", default)]
-    pub(crate) numbers_floor: u64,
+    pub(crate) run_numbers_floor: u64,
     /// New revision numbers of all deployments start after this. 0 until the cluster is
     /// re-bootstrapped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) revisions_floor: u32,
     /// The submissions by principal and idempotency key.
     #[serde(rename = "remembered")]
-    pub(crate) remembered: RedBlackTreeMapSync<(String, Uid), SubmissionRecord>,
+    pub(crate) submissions: RedBlackTreeMapSync<(String, Uid), SubmissionRecord>,
     /// The newest timestamp among the forgotten idempotency keys. A key at least this old may
     /// already have been used.
     #[serde(default)]
     pub(crate) keys_floor: TimestampMs,
     /// The keys of `submissions`, in order of expiry.
     #[serde(rename = "forgotten_at")]
-    pub(crate) forgotten_at: RedBlackTreeSetSync<(DurationMs, String, Uid)>,
+    pub(crate) submission_expiries: RedBlackTreeSetSync<(DurationMs, String, Uid)>,
     /// Cached replies by the digest of the client's idempotency key. They expire after a day, or
     /// sooner if there are very many.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
@@ -211,7 +211,7 @@ pub struct State {
     pub replaceable: RedBlackTreeMapSync<TaskKey, String>,
     /// Preemption reservations, by the queued task that they are for.
     #[serde(rename = "rooms", default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
-    pub rooms: RedBlackTreeMapSync<TaskKey, PreemptionReservation>,
+    pub preemption_reservations: RedBlackTreeMapSync<TaskKey, PreemptionReservation>,
     /// Attempts that have a worker that is unreleased or whose log is not completely sealed.
     pub unsettled: RedBlackTreeSetSync<AttemptKey>,
     pub(crate) open_tasks: u32,
@@ -241,12 +241,12 @@ impl Default for State {
             peers: RedBlackTreeMapSync::new_sync(),
             secrets: RedBlackTreeMapSync::new_sync(),
             quotas: RedBlackTreeMapSync::new_sync(),
-            full: RedBlackTreeSetSync::new_sync(),
+            at_storage_quota: RedBlackTreeSetSync::new_sync(),
             settings: ClusterSettings::default(),
             backups: BackupStatus::default(),
             blob_move: BlobMoveStatus::default(),
             authorities: None,
-            sealing: None,
+            encryption_keys: None,
             maintenance: RedBlackTreeMapSync::new_sync(),
             maintenance_number: 0,
             upgrade: None,
@@ -260,18 +260,18 @@ impl Default for State {
             events_floor: (0, 0),
             events_lost: (0, 0),
             archives: RedBlackTreeMapSync::new_sync(),
-            numbers: RedBlackTreeMapSync::new_sync(),
-            numbers_floor: 0,
+            run_numbers: RedBlackTreeMapSync::new_sync(),
+            run_numbers_floor: 0,
             revisions_floor: 0,
-            remembered: RedBlackTreeMapSync::new_sync(),
+            submissions: RedBlackTreeMapSync::new_sync(),
             keys_floor: TimestampMs(0),
-            forgotten_at: RedBlackTreeSetSync::new_sync(),
+            submission_expiries: RedBlackTreeSetSync::new_sync(),
             answers: RedBlackTreeMapSync::new_sync(),
             resolvable: RedBlackTreeSetSync::new_sync(),
             queued: RedBlackTreeSetSync::new_sync(),
             active: RedBlackTreeSetSync::new_sync(),
             replaceable: RedBlackTreeMapSync::new_sync(),
-            rooms: RedBlackTreeMapSync::new_sync(),
+            preemption_reservations: RedBlackTreeMapSync::new_sync(),
             unsettled: RedBlackTreeSetSync::new_sync(),
             open_tasks: 0,
             live_runs: RedBlackTreeMapSync::new_sync(),
@@ -421,22 +421,27 @@ impl State {
     /// a lost node does not block, because it is fenced. Nor does an unkillable worker, which keeps
     /// its own devices. Exclusive stages are stricter; see `blocking_attempt`.
     pub fn has_no_blocking_attempt(&self, task: &Task) -> bool {
-        self.holding(task).is_none()
+        self.blocking_attempt(task).is_none()
     }
 
     /// Returns an attempt that must be released before the task's next attempt can be placed. For
     /// an exclusive stage, that is any attempt that might still be running.
-    pub fn holding<'a>(&self, task: &'a Task) -> Option<&'a Attempt> {
+    pub fn blocking_attempt<'a>(&self, task: &'a Task) -> Option<&'a Attempt> {
         if !task.attempts.is_empty() && self.lease_of(&task.key).is_some() {
             return task.attempts.iter().find(|attempt| {
-                attempt.workers.iter().any(|worker| self.may_live(worker, attempt.lease_over))
+                attempt
+                    .workers
+                    .iter()
+                    .any(|worker| self.may_be_running(worker, attempt.is_lease_expired))
             });
         }
-        task.attempts.iter().find(|attempt| attempt.workers.iter().any(|worker| self.holds(worker)))
+        task.attempts
+            .iter()
+            .find(|attempt| attempt.workers.iter().any(|worker| self.holds_resources(worker)))
     }
 
     /// Returns whether the worker holds resources that it can be expected to release.
-    pub(crate) fn holds(&self, worker: &Worker) -> bool {
+    pub(crate) fn holds_resources(&self, worker: &Worker) -> bool {
         worker.phase != WorkerPhase::Released
             && worker.wedged.is_none()
             && self.nodes.get(&worker.node).is_some_and(|node| node.liveness != Liveness::Lost)

@@ -107,7 +107,7 @@ impl State {
     pub fn task_headroom(&self, project: &ProjectName) -> u32 {
         let quota = self.quotas.get(project).and_then(|quota| quota.tasks);
         let by_quota =
-            quota.map_or(u32::MAX, |limit| limit.saturating_sub(self.held_by(project).1));
+            quota.map_or(u32::MAX, |limit| limit.saturating_sub(self.unfinished_counts(project).1));
         by_quota.min(self.limits.open_tasks.saturating_sub(self.open_tasks))
     }
 

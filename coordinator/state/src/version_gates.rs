@@ -46,7 +46,11 @@ impl Command {
             Self::NodeHello(hello) if !hello.containers.is_empty() => V3,
             Self::NodeHello(hello) if hello.until.is_some() || !hello.taints.is_empty() => V3,
             Self::NodeHello(hello) if !hello.reach.is_plain() => V3,
-            Self::ArchiveRuns(part) if !part.replicas.is_empty() || part.behind.is_some() => V3,
+            Self::ArchiveRuns(part)
+                if !part.replicas.is_empty() || part.base_manifest.is_some() =>
+            {
+                V3
+            }
             Self::SubmitRun(run)
                 if run.policy != RunPolicy::default()
                     || !run.pipeline.triggers.is_empty()
@@ -58,7 +62,7 @@ impl Command {
             {
                 V4
             }
-            Self::SubmitRun(run) if run.again.is_some() => V3,
+            Self::SubmitRun(run) if run.resubmits.is_some() => V3,
             Self::SubmitRun(run) => {
                 let stage_versions = run.pipeline.stages.iter().map(|stage| {
                     let is_deploy = matches!(stage.kind, StageKind::Deploy(_));
@@ -194,13 +198,13 @@ impl State {
 
     /// Returns the elapsed clock, which attempts record in addition to the wall time because that
     /// may jump. `None` before version 3.
-    pub(crate) fn steady(&self) -> Option<DurationMs> {
+    pub(crate) fn elapsed_if_recorded(&self) -> Option<DurationMs> {
         (self.version >= V3).then_some(self.clock.elapsed)
     }
 
     /// Returns whether a log's manifest may link to a previous one. Older binaries read only the
     /// newest.
-    pub fn chains_lists(&self) -> bool {
+    pub fn supports_manifest_chains(&self) -> bool {
         self.version >= V3
     }
 
@@ -221,7 +225,7 @@ impl State {
     }
 
     /// Returns whether the cluster makes scheduled backups.
-    pub fn saves_itself(&self) -> bool {
+    pub fn makes_scheduled_backups(&self) -> bool {
         self.version >= V3
     }
 
@@ -293,7 +297,7 @@ impl State {
     }
 
     /// Returns whether nodes record their unkillable workers and keep the reasons up to date.
-    pub(crate) fn notes_wedged(&self) -> bool {
+    pub(crate) fn records_wedged_workers(&self) -> bool {
         self.version >= V3
     }
 
@@ -310,7 +314,7 @@ impl State {
 
     /// Returns whether a task that was restored from the cache and is then rerun is treated like
     /// any other task.
-    pub(crate) fn tells_reruns(&self) -> bool {
+    pub(crate) fn emits_rerun_events(&self) -> bool {
         self.version >= V3
     }
 
@@ -321,7 +325,7 @@ impl State {
 
     /// Returns whether a completed, non-empty log stays complete when the attempt's result does not
     /// know its length.
-    pub(crate) fn keeps_known_ends(&self) -> bool {
+    pub(crate) fn keeps_completed_logs(&self) -> bool {
         self.version >= V3
     }
 
@@ -356,7 +360,7 @@ impl State {
     }
 
     /// Returns whether aliases retain their full history of moves.
-    pub(crate) fn keeps_moves(&self) -> bool {
+    pub(crate) fn keeps_alias_history(&self) -> bool {
         self.version < V3
     }
 

@@ -84,6 +84,6 @@ impl From<BlockingError> for TrackingError {
 }
 
 /// Shortens and escapes a user's text for a message.
-pub(crate) fn shown(text: &str) -> String {
+pub(crate) fn escape_for_message(text: &str) -> String {
     runyard_types::escape_invisible(text, 250)
 }

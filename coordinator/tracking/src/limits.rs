@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use runyard_blobs::RelPath;
 
 use crate::entity::{DatasetInput, Experiment, LoggedMetric, LoggedModel, TrackedRun};
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 
 // MLflow's own limits.
 pub const KEY_CHARS_MAX: usize = 250;
@@ -78,7 +78,7 @@ pub(crate) fn check_id(field: &str, id: &str) -> Result<(), TrackingError> {
     if (1..=256).contains(&id.len()) && id.bytes().all(is_allowed) {
         return Ok(());
     }
-    Err(TrackingError::Invalid(format!("Invalid {field}: '{}'", shown(id))))
+    Err(TrackingError::Invalid(format!("Invalid {field}: '{}'", escape_for_message(id))))
 }
 
 /// Checks the name of a metric, parameter or tag by MLflow's rules.
@@ -94,7 +94,7 @@ pub fn check_key(key: &str) -> Result<(), TrackingError> {
         return Ok(());
     };
 
-    let key = shown(key);
+    let key = escape_for_message(key);
     Err(TrackingError::Invalid(format!(
         "Invalid value \"{key}\" for parameter 'key' supplied: {reason}"
     )))
@@ -138,7 +138,10 @@ pub(crate) fn check_metric(metric: &LoggedMetric) -> Result<(), TrackingError> {
 
 pub(crate) fn check_experiment_name(name: &str) -> Result<(), TrackingError> {
     if name.trim().is_empty() {
-        return Err(TrackingError::Invalid(format!("Invalid experiment name: '{}'", shown(name))));
+        return Err(TrackingError::Invalid(format!(
+            "Invalid experiment name: '{}'",
+            escape_for_message(name)
+        )));
     }
     check_length("name", name, NAME_CHARS_MAX)
 }
@@ -148,7 +151,7 @@ pub(crate) fn check_model_name(name: &str) -> Result<(), TrackingError> {
         return Err(TrackingError::Invalid(format!(
             "Invalid model name ('{}') provided. Model name cannot contain the following \
              characters: / : . % \" '",
-            shown(name)
+            escape_for_message(name)
         )));
     }
     check_length("name", name, NAME_CHARS_MAX)
@@ -165,7 +168,11 @@ pub(crate) fn check_dataset(input: &DatasetInput) -> Result<(), TrackingError> {
 }
 
 /// Checks that `owner` may have `count` of `items`.
-pub(crate) fn check_names(owner: &str, items: &str, count: usize) -> Result<(), TrackingError> {
+pub(crate) fn check_name_count(
+    owner: &str,
+    items: &str,
+    count: usize,
+) -> Result<(), TrackingError> {
     if count <= NAMES_MAX {
         return Ok(());
     }
@@ -180,7 +187,7 @@ fn check_metadata(
     counts: &[(&str, usize)],
     bytes: usize,
 ) -> Result<(), TrackingError> {
-    counts.iter().try_for_each(|(items, count)| check_names(owner, items, *count))?;
+    counts.iter().try_for_each(|(items, count)| check_name_count(owner, items, *count))?;
     if bytes <= METADATA_BYTES_MAX {
         return Ok(());
     }
@@ -232,7 +239,7 @@ pub(crate) fn parse_artifact_path(text: &str) -> Result<RelPath, TrackingError> 
     let reason = match RelPath::parse(text) {
         Err(error) => error.to_string(),
         Ok(_) if text.split(['/', '\\']).any(|name| name == "..") => {
-            format!("`{}` escapes its directory with `..`", shown(text))
+            format!("`{}` escapes its directory with `..`", escape_for_message(text))
         }
         Ok(path) if text.len() > PATH_BYTES_MAX || path.names().count() > PATH_DEPTH_MAX => {
             format!("a path can have at most {PATH_BYTES_MAX} bytes and {PATH_DEPTH_MAX} levels")

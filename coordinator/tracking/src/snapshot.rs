@@ -43,7 +43,7 @@ impl std::fmt::Debug for TrackingSnapshot {
 impl TrackingSnapshot {
     /// Checks that the metadata may grow. Without a limit, a loop that creates runs could exhaust
     /// the memory of every leader that loads them.
-    pub(crate) fn check_has_room(&self) -> Result<(), TrackingError> {
+    pub(crate) fn check_memory_limit(&self) -> Result<(), TrackingError> {
         let table_bytes =
             [self.experiments.bytes, self.runs.bytes, self.models.bytes, self.documents.bytes];
         if (table_bytes.iter().sum::<usize>() as u64) < self.memory_bytes_max {

@@ -26,7 +26,8 @@ use crate::error::TrackingError;
 const COMPRESSION_LEVEL: i32 = 1;
 
 pub(crate) fn compress_record(record: &impl Serialize) -> Result<Vec<u8>, TrackingError> {
-    zstd::bulk::compress(&runyard_types::encode(record), COMPRESSION_LEVEL).map_err(not_compressed)
+    zstd::bulk::compress(&runyard_types::encode(record), COMPRESSION_LEVEL)
+        .map_err(compression_error)
 }
 
 pub(crate) fn decompress_record<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TrackingError> {
@@ -35,6 +36,6 @@ pub(crate) fn decompress_record<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, 
         .map_err(|error| TrackingError::damaged(runyard_support::error_chain(&error)))
 }
 
-fn not_compressed(error: std::io::Error) -> TrackingError {
+fn compression_error(error: std::io::Error) -> TrackingError {
     TrackingError::Unavailable(format!("failed to compress tracking data: {error}"))
 }

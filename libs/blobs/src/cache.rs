@@ -31,9 +31,9 @@ use state::BlobCacheState;
 #[derive(Debug, thiserror::Error)]
 pub enum CacheError {
     /// A file system operation failed.
-    #[error("cannot {what} {path} in the blob cache")]
+    #[error("cannot {operation} {path} in the blob cache")]
     Io {
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         #[source]
         source: std::io::Error,
@@ -46,7 +46,7 @@ pub enum CacheError {
 impl CacheError {
     pub(crate) fn io(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.to_owned();
-        move |source| Self::Io { what: operation, path, source }
+        move |source| Self::Io { operation, path, source }
     }
 }
 
@@ -290,7 +290,7 @@ mod tests {
         let all: Vec<_> = (1..=4).map(|seed| store(&cache, seed, 300_000)).collect();
         let held = cache.pin(&all[0]).expect("it is here");
         let (usage, would) = cache.prune(u64::MAX, 700_000, true);
-        assert_eq!((usage.count, usage.bytes, usage.held_bytes), (4, 1_200_000, 300_000));
+        assert_eq!((usage.count, usage.bytes, usage.pinned_bytes), (4, 1_200_000, 300_000));
         assert_eq!((would, cache.bytes()), (600_000, 1_200_000), "nothing went");
         assert_eq!(cache.prune(0, 0, false).1, 0, "nothing is as old as that");
         assert_eq!(cache.prune(u64::MAX, 700_000, false).1, 600_000);

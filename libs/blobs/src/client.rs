@@ -31,9 +31,9 @@ use crate::tree::TreeError;
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
     /// The server rejected the request or could not be reached before the timeout.
-    #[error("cannot {what}: {}", source.message())]
+    #[error("cannot {operation}: {}", source.message())]
     Remote {
-        what: &'static str,
+        operation: &'static str,
         #[source]
         source: tonic::Status,
     },
@@ -56,9 +56,9 @@ pub enum TransferError {
     #[error("`{0}` grew while being read; publish it once it is fully written")]
     Growing(String),
     /// Another local failure, such as being unable to allocate memory for compression.
-    #[error("cannot {what}")]
+    #[error("cannot {operation}")]
     Io {
-        what: &'static str,
+        operation: &'static str,
         #[source]
         source: std::io::Error,
     },

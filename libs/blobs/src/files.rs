@@ -39,9 +39,9 @@ use crate::tree::NameError;
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// A file system operation failed.
-    #[error("cannot {what} {path}")]
+    #[error("cannot {operation} {path}")]
     Io {
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         #[source]
         source: std::io::Error,
@@ -56,8 +56,8 @@ pub enum FileError {
     )]
     Kind { path: String, kind: &'static str },
     /// A symlink can be neither kept nor replaced by a copy.
-    #[error("`{path}` is a symbolic link to `{target}`, {why}")]
-    BadLink { path: String, target: String, why: &'static str },
+    #[error("`{path}` is a symbolic link to `{target}`, {reason}")]
+    BadLink { path: String, target: String, reason: &'static str },
     /// An `exclude` pattern is not valid.
     #[error("the `exclude` pattern `{0}` is not valid: {1}")]
     Exclude(String, String),
@@ -68,14 +68,14 @@ pub enum FileError {
     #[error(transparent)]
     Name(#[from] NameError),
     /// A limit was exceeded.
-    #[error("{path} exceeds the limit of {limit} {what}")]
-    TooLarge { path: PathBuf, what: &'static str, limit: u64 },
+    #[error("{path} exceeds the limit of {limit} {unit}")]
+    TooLarge { path: PathBuf, unit: &'static str, limit: u64 },
     /// An input or output does not exist.
     #[error("`{0}` does not exist in {1}")]
     Missing(String, PathBuf),
     /// A file was `modified`, `added` or `removed` during a transfer.
-    #[error("`{path}` was {how} during the transfer")]
-    Changed { path: String, how: &'static str },
+    #[error("`{path}` was {change} during the transfer")]
+    Changed { path: String, change: &'static str },
     /// A checkout would replace `count` entries that it may not.
     #[error("`{first}`{} would be overwritten", if *count > 1 { format!(" and {} more", count - 1) } else { String::new() })]
     Occupied { first: String, count: u64, has_directory: bool },

@@ -55,6 +55,6 @@ pub enum PackError {
     #[error("unsupported pack format {0}; upgrade runyard")]
     Version(u16),
     /// A chunk's data does not match its digest.
-    #[error("chunk {chunk} is corrupt: {why}")]
-    Corrupt { chunk: runyard_types::Digest, why: &'static str },
+    #[error("chunk {chunk} is corrupt: {reason}")]
+    Corrupt { chunk: runyard_types::Digest, reason: &'static str },
 }

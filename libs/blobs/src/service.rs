@@ -114,7 +114,7 @@ impl BlobService {
 
     /// Records the service's byte counts in `traffic`.
     #[must_use]
-    pub fn counting(mut self, traffic: Arc<BlobTraffic>) -> Self {
+    pub fn with_traffic(mut self, traffic: Arc<BlobTraffic>) -> Self {
         self.traffic = traffic;
         self
     }
@@ -268,7 +268,8 @@ impl Blobs for BlobService {
             let mut response =
                 PackStatusResponse { complete, received_bytes, file: String::new(), direct };
             if request.beside && !store.has_direct_access() && !complete && received_bytes == 0 {
-                response.file = store.part_file(&project, pack)?.to_string_lossy().into_owned();
+                response.file =
+                    store.partial_upload_file(&project, pack)?.to_string_lossy().into_owned();
             }
             Ok::<_, StoreError>(response)
         });
@@ -285,7 +286,7 @@ impl Blobs for BlobService {
         let mut response = LocateChunksResponse::default();
         let mut entries = Vec::new();
         for id in parse_digests(&request.chunks)? {
-            let Some((path, entry)) = self.store.place(&project, &id) else { break };
+            let Some((path, entry)) = self.store.locate_chunk_file(&project, &id) else { break };
             let path = path.to_string_lossy();
             // A tree's chunks are usually adjacent, so comparing with the last file is enough.
             if response.files.last().is_none_or(|last| *last != path) {

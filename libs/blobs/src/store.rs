@@ -89,9 +89,9 @@ use crate::tree::TreeError;
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// A file system operation failed. Use [`StoreError::is_full`] to detect a full disk.
-    #[error("cannot {what} {path}")]
+    #[error("cannot {operation} {path}")]
     Io {
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         #[source]
         source: std::io::Error,
@@ -101,10 +101,10 @@ pub enum StoreError {
     Bucket(#[from] S3Error),
     /// The bucket's server does not behave as the store requires.
     #[error(
-        "{location} cannot hold a blob store: {why}; use an S3 server that supports range requests and \
+        "{location} cannot hold a blob store: {reason}; use an S3 server that supports range requests and \
          is consistent after a write, with no cache in front of it"
     )]
-    Unsuitable { location: String, why: &'static str },
+    Unsuitable { location: String, reason: &'static str },
     /// The text is neither a path nor an S3 URL.
     #[error("invalid location of a blob store: {0}; specify a directory or s3://BUCKET/PREFIX")]
     InvalidLocation(String),
@@ -160,10 +160,10 @@ pub enum StoreError {
     #[error("chunk {0} is corrupt in the store; publish its source again")]
     Corrupt(Digest),
     /// An uploaded pack does not match its ID.
-    #[error("pack {pack} was rejected: {why}")]
+    #[error("pack {pack} was rejected: {reason}")]
     BadPack {
         pack: PackId,
-        why: String,
+        reason: String,
         #[source]
         source: Option<PackError>,
     },
@@ -217,7 +217,7 @@ impl StoreError {
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
-        move |source| Self::Io { what: operation, path, source }
+        move |source| Self::Io { operation, path, source }
     }
 
     /// Returns whether the error is transient: it says nothing about the store's contents, and the

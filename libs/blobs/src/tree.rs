@@ -36,14 +36,14 @@ use runyard_types::Digest;
 #[derive(Debug, thiserror::Error)]
 pub enum TreeError {
     /// A node is not canonically encoded.
-    #[error("invalid tree node {node}: {why}")]
-    Malformed { node: Digest, why: &'static str },
+    #[error("invalid tree node {node}: {reason}")]
+    Malformed { node: Digest, reason: &'static str },
     /// A name in the tree is invalid or could escape its directory.
     #[error("the tree contains an invalid or unsafe name")]
     Name(#[from] NameError),
     /// The tree exceeds a limit.
-    #[error("the tree exceeds the limit of {limit} {what}")]
-    TooLarge { what: &'static str, limit: u64 },
+    #[error("the tree exceeds the limit of {limit} {unit}")]
+    TooLarge { unit: &'static str, limit: u64 },
     /// Two entries have the same path.
     #[error("`{0}` appears twice, or is both a file and a directory")]
     Duplicate(String),

@@ -45,13 +45,14 @@ impl PathPatterns {
         Self::compile(dialect, patterns.iter().map(AsRef::as_ref).collect(), OnInvalid::Fail)
     }
 
-    /// Compiles `patterns`, skipping invalid ones. A list that is too complex selects nothing.
+    /// Compiles `patterns`, skipping invalid ones. A list that is too complex selects nothing,
+    /// except for `code:`, where it selects everything so that no edit gets a stale cached result.
     pub fn lenient(dialect: PatternDialect, patterns: &[impl AsRef<str>]) -> Self {
         let patterns = patterns.iter().map(AsRef::as_ref).collect();
         Self::compile(dialect, patterns, OnInvalid::Skip).unwrap_or_else(|_| Self {
             globs: GlobSet::empty(),
             is_negated: Vec::new(),
-            selects_unmatched: false,
+            selects_unmatched: dialect == PatternDialect::Code,
         })
     }
 
@@ -105,4 +106,18 @@ enum OnInvalid {
 /// the pattern.
 pub(crate) fn check_glob_syntax(pattern: &str) -> Result<(), String> {
     Glob::new(pattern).map(drop).map_err(|error| error.kind().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn code_pattern_that_is_too_complex_selects_every_file() {
+        let patterns = [format!("{}a{}", "{b,".repeat(200), "}".repeat(200))];
+
+        let error = PathPatterns::new(PatternDialect::Code, &patterns).unwrap_err();
+        assert_eq!(error, PatternError::TooComplex);
+        assert!(PathPatterns::lenient(PatternDialect::Code, &patterns).matches("train.py"));
+    }
 }

@@ -10,6 +10,6 @@ mod version;
 pub use atomic_file::write_atomically;
 pub use clock::wall_ms;
 pub use error_chain::error_chain;
-pub use text::shortened;
-pub use time_format::{instant, minute};
+pub use text::truncate_with_ellipsis;
+pub use time_format::{format_rfc3339, format_utc_minute};
 pub use version::VERSION;

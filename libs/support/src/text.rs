@@ -2,7 +2,7 @@
 
 /// Truncates `text` to at most `bytes_max` bytes at a character boundary, and appends an ellipsis
 /// if anything was cut.
-pub fn shortened(text: &str, bytes_max: usize) -> String {
+pub fn truncate_with_ellipsis(text: &str, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text.to_owned();
     }
@@ -20,10 +20,10 @@ mod tests {
 
     #[test]
     fn truncation_respects_utf8_character_boundaries() {
-        assert_eq!(shortened("fine", 4), "fine");
-        assert_eq!(shortened("", 0), "");
-        assert_eq!(shortened("äöü", 6), "äöü");
-        assert_eq!(shortened("äöü", 5), "äö…");
-        assert_eq!(shortened("äöü", 1), "…");
+        assert_eq!(truncate_with_ellipsis("fine", 4), "fine");
+        assert_eq!(truncate_with_ellipsis("", 0), "");
+        assert_eq!(truncate_with_ellipsis("äöü", 6), "äöü");
+        assert_eq!(truncate_with_ellipsis("äöü", 5), "äö…");
+        assert_eq!(truncate_with_ellipsis("äöü", 1), "…");
     }
 }

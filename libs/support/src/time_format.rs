@@ -3,14 +3,14 @@
 use runyard_types::TimestampMs;
 
 /// Formats a timestamp as RFC 3339 in UTC, to the second.
-pub fn instant(timestamp: TimestampMs) -> String {
+pub fn format_rfc3339(timestamp: TimestampMs) -> String {
     // humantime prints no year past 9999.
     let since_epoch = std::time::Duration::from_millis(timestamp.0.min(253_402_300_799_000));
     humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since_epoch).to_string()
 }
 
 /// Formats a timestamp in UTC to the minute, as shown in tables: `2026-12-25 02:00Z`.
-pub fn minute(timestamp: TimestampMs) -> String {
-    let text = instant(timestamp);
+pub fn format_utc_minute(timestamp: TimestampMs) -> String {
+    let text = format_rfc3339(timestamp);
     text.get(..16).map_or(text.clone(), |prefix| format!("{}Z", prefix.replace('T', " ")))
 }

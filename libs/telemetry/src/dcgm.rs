@@ -111,7 +111,7 @@ const FIELDS: [DcgmField; 21] = [
 
 /// Writes the DCGM metric families for whole GPUs. MIG instances are skipped, because dcgm-exporter
 /// labels them differently.
-pub fn dcgm(gpus: &[GpuMetrics], encoder: &mut PrometheusEncoder) {
+pub fn encode_dcgm_metrics(gpus: &[GpuMetrics], encoder: &mut PrometheusEncoder) {
     for (name, is_counter, help, read) in FIELDS {
         let mut family =
             if is_counter { encoder.counter(name, help) } else { encoder.gauge(name, help) };
@@ -159,7 +159,7 @@ mod tests {
         let seen: Vec<GpuMetrics> =
             [device, slice].into_iter().filter_map(|one| GpuMetrics::new("box", one)).collect();
         let mut all = PrometheusEncoder::default();
-        dcgm(&seen, &mut all);
+        encode_dcgm_metrics(&seen, &mut all);
         let text = all.into_text();
         let samples: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
         let value = |name: &str| {
@@ -179,8 +179,8 @@ mod tests {
         let device = Device { last: Some(sample), ..Device::default() };
         let seen: Vec<GpuMetrics> = GpuMetrics::new("box", device).into_iter().collect();
         let mut all = PrometheusEncoder::default();
-        crate::gpus(&seen, &mut all);
-        dcgm(&seen, &mut all);
+        crate::encode_gpu_metrics(&seen, &mut all);
+        encode_dcgm_metrics(&seen, &mut all);
         let text = all.into_text();
         let has = |name: &str| text.lines().any(|line| line.starts_with(&format!("{name}{{")));
         assert!(has("runyard_gpu_memory_used_bytes") && has("DCGM_FI_DEV_FB_USED"), "{text}");

@@ -141,7 +141,7 @@ fn to_f64(value: Option<u64>) -> Option<f64> {
 }
 
 /// Writes the GPU metric families for the devices in `gpus`.
-pub fn gpus(gpus: &[GpuMetrics], encoder: &mut PrometheusEncoder) {
+pub fn encode_gpu_metrics(gpus: &[GpuMetrics], encoder: &mut PrometheusEncoder) {
     let bool_label = |value: bool| if value { "true" } else { "false" };
     let mut info = encoder.gauge("runyard_gpu_info", "Identifying information about the device.");
     for gpu in gpus {

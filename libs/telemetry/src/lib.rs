@@ -8,7 +8,7 @@ mod exposition;
 mod gpus;
 mod histogram;
 
-pub use dcgm::dcgm;
+pub use dcgm::encode_dcgm_metrics;
 pub use exposition::{CONTENT_TYPE, MetricFamily, PrometheusEncoder};
-pub use gpus::{GpuMetrics, gpus};
+pub use gpus::{GpuMetrics, encode_gpu_metrics};
 pub use histogram::Histogram;

@@ -64,7 +64,7 @@ pub enum CaError {
     Request { bytes: usize },
     /// The signing request does not prove possession of its key.
     #[error("the certificate signing request is not signed by its own key")]
-    NotPossessed,
+    InvalidRequestSignature,
     /// The signing request's key is not ECDSA P-256.
     #[error("the certificate signing request must use an ECDSA P-256 key")]
     KeyKind,
@@ -137,7 +137,7 @@ impl Ca {
     }
 
     fn assemble(certificate: CertificateDer<'static>, key: KeyPair) -> Result<Self, CaError> {
-        let pin = CaPin::of(&certificate)?;
+        let pin = CaPin::from_certificate(&certificate)?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&certificate)
             .map_err(|_| CaError::Unusable(rcgen::Error::CouldNotParseCertificate))?;
         if parsed.public_key().subject_public_key.as_ref() != key.public_key_raw() {
@@ -163,7 +163,10 @@ impl Ca {
     pub fn earliest_chain_expiry(&self) -> Option<(String, u64)> {
         let expiries = self.chain().filter_map(|certificate| {
             let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-            Some((parsed.subject().to_string(), CertValidity::of(certificate).ok()?.not_after_ms))
+            Some((
+                parsed.subject().to_string(),
+                CertValidity::from_certificate(certificate).ok()?.not_after_ms,
+            ))
         });
         expiries.min_by_key(|(_, expires_ms)| *expires_ms)
     }
@@ -291,7 +294,7 @@ fn requested_key(request: &[u8]) -> Result<SubjectPublicKeyInfo, CaError> {
         return Err(CaError::KeyKind);
     }
 
-    parsed.verify_signature().map_err(|_| CaError::NotPossessed)?;
+    parsed.verify_signature().map_err(|_| CaError::InvalidRequestSignature)?;
     Ok(key)
 }
 
@@ -376,7 +379,7 @@ mod tests {
         let request = greedy.serialize_request(&key).expect("a request");
         let issued = ca.sign_agent(request.der(), &node(), now()).expect("signed");
 
-        assert_eq!(CertRole::of(&issued.certificate), Ok(CertRole::Agent(node())));
+        assert_eq!(CertRole::from_certificate(&issued.certificate), Ok(CertRole::Agent(node())));
         let (_, parsed) =
             x509_parser::parse_x509_certificate(&issued.certificate).expect("a certificate");
         assert!(!parsed.is_ca());
@@ -402,7 +405,10 @@ mod tests {
         let mut forged = good.clone();
         let last = forged.len() - 1;
         forged[last] ^= 1;
-        assert!(matches!(sign(&forged), Err(CaError::NotPossessed | CaError::Request { .. })));
+        assert!(matches!(
+            sign(&forged),
+            Err(CaError::InvalidRequestSignature | CaError::Request { .. })
+        ));
         let long = [good.as_slice(), b"x"].concat();
         assert!(matches!(sign(&long), Err(CaError::Request { .. })));
         assert!(matches!(sign(&vec![0; 1 << 20]), Err(CaError::Request { .. })));

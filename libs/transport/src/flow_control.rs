@@ -38,7 +38,7 @@ impl Default for FlowWindow {
 
 impl FlowWindow {
     /// Records that the other end has acknowledged `bytes`.
-    pub fn taken(&self, bytes: u64) {
+    pub fn acknowledge(&self, bytes: u64) {
         // Never release more than is in flight, whatever the other end claims.
         let in_flight = WINDOW_BYTES.saturating_sub(self.0.available_permits());
         self.0.add_permits(usize::try_from(bytes).unwrap_or(usize::MAX).min(in_flight));
@@ -141,7 +141,7 @@ mod tests {
             bytes += piece.len();
         }
         assert_eq!(bytes, WINDOW_BYTES);
-        window.taken(u64::MAX);
+        window.acknowledge(u64::MAX);
         assert_eq!(window.0.available_permits(), WINDOW_BYTES, "a word too much opens no wider");
     }
 
@@ -168,7 +168,7 @@ mod tests {
         };
         let telling = async {
             while let Some(FlowMessage::Taken(bytes)) = told.recv().await {
-                window.taken(bytes);
+                window.acknowledge(bytes);
             }
         };
         tokio::join!(sending, moving, writing, telling);

@@ -35,13 +35,13 @@ pub enum IdentityError {
     NotAnAgent(CertRole),
     /// The certificate was issued for a different key.
     #[error("the certificate does not match the key in the signing request")]
-    OtherKey,
+    KeyMismatch,
     /// A CA certificate cannot be parsed.
     #[error("cannot parse the cluster's CA certificate")]
     Authority(#[from] PinError),
     /// The renewed certificate is for a different node.
-    #[error("the renewed certificate is for node {found}, not for {wanted}")]
-    OtherNode { found: NodeName, wanted: NodeName },
+    #[error("the renewed certificate is for node {found}, not for {expected}")]
+    NodeMismatch { found: NodeName, expected: NodeName },
     /// A key could not be generated or used.
     #[error("failed to generate a key or certificate signing request")]
     Key(#[source] rcgen::Error),
@@ -91,7 +91,7 @@ impl AgentKey {
 
     /// Loads the key at `path`, or generates one and saves it there. An agent that retries its
     /// certificate request after a lost response is recognized by this key.
-    pub fn kept(path: &Path) -> Result<Self, IdentityError> {
+    pub fn load_or_generate(path: &Path) -> Result<Self, IdentityError> {
         if !path.try_exists().map_err(SecretFileError::Io)? {
             let key = Self::generate()?;
             write_secret(path, &pem::encode("PRIVATE KEY", key.0.serialized_der()))?;
@@ -138,7 +138,7 @@ fn check_key(certificate: &CertificateDer<'_>, key: &KeyPair) -> Result<(), Iden
     if parsed.public_key().subject_public_key.as_ref() == key.public_key_raw() {
         Ok(())
     } else {
-        Err(IdentityError::OtherKey)
+        Err(IdentityError::KeyMismatch)
     }
 }
 
@@ -174,7 +174,7 @@ impl AgentIdentity {
         certificate: CertificateDer<'static>,
         authorities: Vec<CertificateDer<'static>>,
     ) -> Result<Self, IdentityError> {
-        match CertRole::of(&certificate)? {
+        match CertRole::from_certificate(&certificate)? {
             CertRole::Agent(node) => Ok(Self { node, key, certificate, authorities }),
             role @ CertRole::Peer(_) => Err(IdentityError::NotAnAgent(role)),
         }
@@ -192,7 +192,10 @@ impl AgentIdentity {
 
     /// Returns the pins of the trusted CAs.
     pub fn pins(&self) -> Vec<CaPin> {
-        self.authorities.iter().filter_map(|authority| CaPin::of(authority).ok()).collect()
+        self.authorities
+            .iter()
+            .filter_map(|authority| CaPin::from_certificate(authority).ok())
+            .collect()
     }
 
     /// Returns the agent's certificate.
@@ -210,7 +213,7 @@ impl AgentIdentity {
 
     /// Returns the certificate's validity period.
     pub fn validity(&self) -> Result<CertValidity, IdentityError> {
-        Ok(CertValidity::of(&self.certificate)?)
+        Ok(CertValidity::from_certificate(&self.certificate)?)
     }
 
     /// Returns when the certificate is due for renewal, at two thirds of its lifetime, in
@@ -238,7 +241,7 @@ impl AgentIdentity {
         if renewed.node == self.node {
             Ok(renewed)
         } else {
-            Err(IdentityError::OtherNode { found: renewed.node, wanted: self.node.clone() })
+            Err(IdentityError::NodeMismatch { found: renewed.node, expected: self.node.clone() })
         }
     }
 
@@ -247,11 +250,13 @@ impl AgentIdentity {
     ///
     /// # Errors
     /// Fails if one of them is not a valid certificate.
-    pub fn trusting(
+    pub fn with_trusted_cas(
         self,
         authorities: Vec<CertificateDer<'static>>,
     ) -> Result<Self, IdentityError> {
-        authorities.iter().try_for_each(|authority| CaPin::of(authority).map(drop))?;
+        authorities
+            .iter()
+            .try_for_each(|authority| CaPin::from_certificate(authority).map(drop))?;
         if authorities.is_empty() { Ok(self) } else { Ok(Self { authorities, ..self }) }
     }
 
@@ -311,12 +316,12 @@ mod tests {
         assert_eq!(back.key(), identity.key());
         let next = Ca::create("next", SystemTime::now()).expect("a CA").certificate().clone();
         let both = vec![identity.authorities()[0].clone(), next];
-        let identity = identity.trusting(both.clone()).expect("certificates");
+        let identity = identity.with_trusted_cas(both.clone()).expect("certificates");
         identity.save(&path).expect("saved");
         assert_eq!(AgentIdentity::load(&path).expect("loaded").authorities(), both);
-        let identity = identity.trusting(Vec::new()).expect("nothing new");
+        let identity = identity.with_trusted_cas(Vec::new()).expect("nothing new");
         assert_eq!(identity.authorities(), both);
-        identity.trusting(vec![vec![1, 2, 3].into()]).expect_err("no certificate");
+        identity.with_trusted_cas(vec![vec![1, 2, 3].into()]).expect_err("no certificate");
         fs_err::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("changed");
         assert!(matches!(
             AgentIdentity::load(&path),
@@ -329,10 +334,10 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("joining.pem");
         let public = |key: AgentKey| key.0.public_key_raw().to_vec();
-        let first = public(AgentKey::kept(&path).expect("made"));
-        assert_eq!(first, public(AgentKey::kept(&path).expect("read")));
+        let first = public(AgentKey::load_or_generate(&path).expect("made"));
+        assert_eq!(first, public(AgentKey::load_or_generate(&path).expect("read")));
         write_secret(&path, "nonsense").expect("written");
-        let error = AgentKey::kept(&path).expect_err("damaged").to_string();
+        let error = AgentKey::load_or_generate(&path).expect_err("damaged").to_string();
         assert!(error.contains("joining.pem") && error.contains("remove it"), "{error}");
     }
 
@@ -359,7 +364,7 @@ mod tests {
         let issued = ca.sign_agent(&request, &node, now).expect("signed");
         let fitted =
             mine.expect("a key").with_certificate(issued.certificate, ca.certificate().clone());
-        assert!(matches!(fitted, Err(IdentityError::OtherKey)));
+        assert!(matches!(fitted, Err(IdentityError::KeyMismatch)));
     }
 
     #[test]
@@ -389,7 +394,10 @@ mod tests {
         assert!(refused.to_string().contains("gpu-8"), "{refused}");
         let strange = AgentKey::generate().expect("a key").signing_request().expect("a request");
         let strange = ca.sign_agent(&strange, &name(node), now).expect("signed");
-        assert!(matches!(old.with_certificate(strange.certificate), Err(IdentityError::OtherKey)));
+        assert!(matches!(
+            old.with_certificate(strange.certificate),
+            Err(IdentityError::KeyMismatch)
+        ));
     }
 
     #[test]

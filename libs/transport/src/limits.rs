@@ -98,7 +98,7 @@ pub struct ListenerLimits {
 
 impl ListenerLimits {
     /// Returns the limits for a process that may open `descriptors` file descriptors.
-    pub fn of(descriptors: u64) -> Self {
+    pub fn for_descriptor_limit(descriptors: u64) -> Self {
         let share = |divisor: u64, max: usize| {
             usize::try_from(descriptors / divisor).unwrap_or(usize::MAX).clamp(8, max)
         };
@@ -117,7 +117,7 @@ impl ListenerLimits {
     /// Lowers the limits for a process with `memory_bytes` of memory. Anonymous connections may use
     /// an eighth of it.
     #[must_use]
-    pub fn within(self, memory_bytes: u64) -> Self {
+    pub fn capped_by_memory(self, memory_bytes: u64) -> Self {
         let connections_max =
             usize::try_from(memory_bytes / 8 / CONNECTION_BYTES).unwrap_or(usize::MAX).max(16);
         let half_open = self.half_open.min(connections_max / 2);
@@ -157,18 +157,18 @@ mod tests {
     #[test]
     fn a38_unauthenticated_connections_get_at_most_half_the_descriptors() {
         for descriptors in [256, 1_024, 4_096, 20_000, 1 << 20] {
-            let room = ListenerLimits::of(descriptors);
+            let room = ListenerLimits::for_descriptor_limit(descriptors);
             let strangers = (room.half_open + room.anonymous) as u64;
             assert!(strangers * 2 <= descriptors, "{descriptors}: {room:?}");
             assert!(room.anonymous_per_ip * 2 <= room.anonymous, "{room:?}");
             assert!(room.half_open_per_ip <= room.half_open, "{room:?}");
         }
-        let plenty = ListenerLimits::of(1 << 20);
+        let plenty = ListenerLimits::for_descriptor_limit(1 << 20);
         assert_eq!((plenty.half_open, plenty.anonymous), (HALF_OPEN_MAX, ANONYMOUS_MAX));
         assert_eq!(plenty.anonymous_per_ip, ANONYMOUS_PER_IP_MAX);
-        assert_eq!(plenty.within(64 << 30), plenty);
+        assert_eq!(plenty.capped_by_memory(64 << 30), plenty);
         for memory in [0, 64 << 20, 1 << 30] {
-            let room = plenty.within(memory);
+            let room = plenty.capped_by_memory(memory);
             let strangers = (room.half_open + room.anonymous) as u64 * CONNECTION_BYTES;
             assert!(strangers <= (memory / 4).max(4 << 20), "{memory}: {room:?}");
             assert!(room.half_open_per_ip <= room.half_open && room.half_open > 0, "{room:?}");

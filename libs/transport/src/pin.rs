@@ -25,7 +25,7 @@ pub enum PinError {
 
 impl CaPin {
     /// Computes the pin of `certificate`'s public key.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, PinError> {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Result<Self, PinError> {
         let parsed = ParsedCertificate::try_from(certificate).map_err(PinError::Certificate)?;
         Ok(Self(Sha256::digest(parsed.subject_public_key_info()).into()))
     }
@@ -35,7 +35,9 @@ impl CaPin {
         self,
         chain: &'a [CertificateDer<'b>],
     ) -> Option<&'a CertificateDer<'b>> {
-        chain.iter().find(|certificate| Self::of(certificate).is_ok_and(|pin| pin == self))
+        chain
+            .iter()
+            .find(|certificate| Self::from_certificate(certificate).is_ok_and(|pin| pin == self))
     }
 }
 

@@ -35,7 +35,7 @@ impl RequestKey {
 
     /// Loads the key at `path`, or generates one and saves it there. Use this for a request that
     /// another process may have to retry.
-    pub fn kept(path: &Path) -> Result<Self, SecretFileError> {
+    pub fn load_or_generate(path: &Path) -> Result<Self, SecretFileError> {
         if path.try_exists()?
             && let Some(key) = Self::parse(read_secret(path)?.trim())
         {
@@ -67,7 +67,7 @@ impl RequestKey {
     ///
     /// # Errors
     /// Returns `InvalidArgument` if the header is malformed.
-    pub fn of(metadata: &MetadataMap, caller: &str) -> Result<Option<Self>, Status> {
+    pub fn from_metadata(metadata: &MetadataMap, caller: &str) -> Result<Option<Self>, Status> {
         let Some(value) = metadata.get(HEADER) else { return Ok(None) };
         let client_key = value.to_str().ok().and_then(Self::parse).ok_or_else(|| {
             Status::invalid_argument(format!(
@@ -103,15 +103,17 @@ mod tests {
     fn f17_request_key_is_stable_across_retries_and_scoped_to_the_user() {
         let key = RequestKey::generate();
         let mut call = MetadataMap::new();
-        assert_eq!(RequestKey::of(&call, "ada").expect("none is fine"), None);
+        assert_eq!(RequestKey::from_metadata(&call, "ada").expect("none is fine"), None);
         key.write(&mut call);
-        let of = |whose: &str| RequestKey::of(&call, whose).expect("well formed").expect("a key");
+        let of = |whose: &str| {
+            RequestKey::from_metadata(&call, whose).expect("well formed").expect("a key")
+        };
         assert_eq!(of("ada").digest(), of("ada").digest());
         assert_ne!(of("ada").digest(), of("bob").digest());
         assert!(!format!("{call:?} {key:?}").contains(&hex::encode(key.0)));
         for bad in ["", "1", &"g".repeat(64), &"0".repeat(66)] {
             call.insert(HEADER, bad.parse().expect("a value"));
-            let refused = RequestKey::of(&call, "ada").expect_err(bad);
+            let refused = RequestKey::from_metadata(&call, "ada").expect_err(bad);
             assert_eq!(refused.code(), tonic::Code::InvalidArgument);
         }
     }
@@ -120,9 +122,9 @@ mod tests {
     fn persisted_request_key_is_reused_by_the_next_process() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("key");
-        let key = RequestKey::kept(&path).expect("kept");
-        assert_eq!(RequestKey::kept(&path).expect("read"), key);
+        let key = RequestKey::load_or_generate(&path).expect("kept");
+        assert_eq!(RequestKey::load_or_generate(&path).expect("read"), key);
         fs_err::write(&path, "cut").expect("written");
-        assert_ne!(RequestKey::kept(&path).expect("another"), key);
+        assert_ne!(RequestKey::load_or_generate(&path).expect("another"), key);
     }
 }

@@ -41,7 +41,7 @@ impl fmt::Display for CertRole {
 
 impl CertRole {
     /// Returns the role named in `certificate`. Does not verify the certificate.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, CertRoleError> {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Result<Self, CertRoleError> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
             .map_err(|_| CertRoleError::Unreadable)?;
         let names = parsed.subject_alternative_name().map_err(|_| CertRoleError::Unreadable)?;

@@ -121,12 +121,12 @@ pub struct JoinToken {
 impl JoinToken {
     /// Generates a token for the cluster whose CA matches `pin`.
     pub fn generate(pin: CaPin) -> Self {
-        Self::of(&RequestKey::generate(), pin)
+        Self::from_request_key(&RequestKey::generate(), pin)
     }
 
     /// Derives a token from a request's idempotency key, so that every retry returns the same
     /// token.
-    pub fn of(request_key: &RequestKey, pin: CaPin) -> Self {
+    pub fn from_request_key(request_key: &RequestKey, pin: CaPin) -> Self {
         let (id, secret) = derive_id_and_secret(request_key);
         Self { pin, id, secret }
     }
@@ -168,12 +168,12 @@ pub struct UserToken {
 impl UserToken {
     /// Generates a random token.
     pub fn generate() -> Self {
-        Self::of(&RequestKey::generate())
+        Self::from_request_key(&RequestKey::generate())
     }
 
     /// Derives a token from a request's idempotency key, so that every retry returns the same
     /// token.
-    pub fn of(request_key: &RequestKey) -> Self {
+    pub fn from_request_key(request_key: &RequestKey) -> Self {
         let (id, secret) = derive_id_and_secret(request_key);
         Self { id, secret }
     }
@@ -273,7 +273,10 @@ mod tests {
         assert!(!verify(TokenPurpose::User, &one.id, &two.secret, &one.hash()));
         assert_ne!(one.secret.expose(), two.secret.expose());
         let call = RequestKey::generate();
-        assert_eq!(UserToken::of(&call).hash(), UserToken::of(&call).hash());
+        assert_eq!(
+            UserToken::from_request_key(&call).hash(),
+            UserToken::from_request_key(&call).hash()
+        );
         let shown = format!("{one:?}");
         assert!(!shown.contains(one.secret.expose()), "{shown}");
         // Hashes are stored, so the hash function must never change.

@@ -14,7 +14,7 @@ pub struct CertValidity {
 
 impl CertValidity {
     /// Reads the validity period of `certificate`.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, CertRoleError> {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Result<Self, CertRoleError> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
             .map_err(|_| CertRoleError::Unreadable)?;
         let validity = parsed.validity();
@@ -37,7 +37,7 @@ impl CertValidity {
     }
 
     /// Returns whether the certificate has expired at `now_ms`.
-    pub fn is_over(self, now_ms: u64) -> bool {
+    pub fn is_expired(self, now_ms: u64) -> bool {
         now_ms > self.not_after_ms
     }
 }
@@ -50,9 +50,9 @@ mod tests {
     fn cert_validity_schedules_renewal_with_a_third_of_lifetime_left() {
         let life = CertValidity { not_before_ms: 1_000, not_after_ms: 10_000 };
         assert_eq!((life.lifetime_ms(), life.renew_at_ms()), (9_000, 7_000));
-        assert!(!life.is_over(10_000) && life.is_over(10_001));
+        assert!(!life.is_expired(10_000) && life.is_expired(10_001));
         let odd = CertValidity { not_before_ms: 5, not_after_ms: 1 };
         assert_eq!((odd.lifetime_ms(), odd.renew_at_ms()), (0, 5), "due at once, no underflow");
-        assert!(CertValidity::of(&CertificateDer::from(vec![1, 2, 3])).is_err());
+        assert!(CertValidity::from_certificate(&CertificateDer::from(vec![1, 2, 3])).is_err());
     }
 }

@@ -46,7 +46,7 @@ impl BenchClient {
     /// Returns a client with a new idempotency key, for one write that is applied once however
     /// often it is retried.
     pub(crate) fn keyed(&self) -> Self {
-        Self { channel: self.channel.clone(), auth: self.auth.clone().keyed() }
+        Self { channel: self.channel.clone(), auth: self.auth.clone().with_idempotency_key() }
     }
 
     /// Returns the metadata sent with each request.

@@ -60,11 +60,11 @@ fn check_store(s3: &S3Server, seed: u64) {
         retry(|| old.put_chunks(&project, vec![small.clone()]));
         chunks.push(small);
     }
-    old.ac_put(&project, &chunks[0].id, b"an answer").expect("kept locally");
+    old.put_action(&project, &chunks[0].id, b"an answer").expect("kept locally");
     retry(|| old.flush_actions());
 
     let new = leader(2);
-    assert_eq!(new.ac_get(&project, &chunks[0].id), Some(b"an answer".to_vec()));
+    assert_eq!(new.get_action(&project, &chunks[0].id), Some(b"an answer".to_vec()));
     let folder = StoreFiles::folder(scratch.path().join("copy"));
     retry(|| StoreCopy { from: &connect(), to: &folder, in_use: false }.run(|_| true));
     let copy = BlobStore::open(scratch.path().join("copy")).expect("a store");

@@ -232,7 +232,7 @@ impl FakeAgentContext {
         let listen = async {
             while let Some(message) = incoming.message().await? {
                 if let Some(to_agent::Message::Welcome(welcome)) = message.message {
-                    self.target.learn(&welcome.addresses);
+                    self.target.add_addresses(&welcome.addresses);
                     told.send_replace(Some(welcome));
                 }
             }

@@ -317,7 +317,7 @@ impl HaCluster {
             Some(network) => network.on(name, spawn),
             None => spawn(),
         };
-        self.processes.insert(name.to_owned(), ManagedProcess::own(child));
+        self.processes.insert(name.to_owned(), ManagedProcess::from_child(child));
     }
 
     fn wait_process<T>(&mut self, name: &str, mut ready: impl FnMut() -> Option<T>) -> T {
@@ -330,7 +330,7 @@ impl HaCluster {
             let text = fs_err::read_to_string(&log).unwrap_or_default();
             let tail: Vec<&str> = text.lines().rev().take(15).collect();
             let tail: Vec<&str> = tail.into_iter().rev().collect();
-            match process.ended() {
+            match process.exit_status() {
                 Some(how) => panic!("{name} ended ({how}):\n{}", tail.join("\n")),
                 None => Err(tail.join("\n")),
             }
@@ -351,7 +351,7 @@ impl HaCluster {
 
     /// Returns whether a process has exited.
     pub fn has_ended(&mut self, name: &str) -> bool {
-        self.processes.get_mut(name).expect("it was started").ended().is_some()
+        self.processes.get_mut(name).expect("it was started").exit_status().is_some()
     }
 
     /// Returns the number of live shims on a node.
@@ -368,7 +368,7 @@ impl HaCluster {
     pub fn wait_end(&mut self, name: &str, patience: Duration) -> String {
         let process = self.processes.get_mut(name).expect("it was started");
         assert!(process.wait(patience), "{name} does not end");
-        process.ended().unwrap_or_default()
+        process.exit_status().unwrap_or_default()
     }
 
     /// Returns the coordinators' roles by name, as reported by the cluster.

@@ -100,7 +100,7 @@ impl Cluster {
     /// Panics if it does not start, with the end of its log in the message.
     #[track_caller]
     pub fn start(&mut self, name: &str) {
-        self.inner.start_one(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
+        self.inner.start_process(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
     }
 
     /// Kills one of a node's shims with SIGKILL and returns its PID, or `None` if no shim is alive.

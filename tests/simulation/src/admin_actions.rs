@@ -164,8 +164,8 @@ fn restore_role(state: &State) -> Option<Command> {
 fn tidy(state: &State, random: &mut SimRng) -> Option<Command> {
     restore_role(state).or_else(|| approvers::answer(state, random)).or_else(|| {
         let deployment = state.deployments.values().find(|deployment| !deployment.is_removed())?;
-        let is_idle =
-            deployment.rolling().is_none() && state.runs.values().all(|run| run.state.is_final());
+        let is_idle = deployment.rolling_revision().is_none()
+            && state.runs.values().all(|run| run.state.is_final());
         is_idle.then(|| interventions::remove(deployment))
     })
 }

@@ -158,7 +158,7 @@ impl SimAgent {
             RecoveredWorker { key: key.clone(), step }
         });
         let found = found.collect();
-        self.input(CoreInput::Found(found), random, &mut wishes);
+        self.input(CoreInput::Recovered(found), random, &mut wishes);
         self.connect(random, &mut wishes);
         wishes
     }
@@ -247,7 +247,7 @@ impl SimAgent {
                 let routes = std::mem::take(&mut set.routes);
                 let DecodedDesiredSet { set, specs, .. } =
                     runyard_agent_core::parse_desired_set(set);
-                if set.at >= memory.core.seen() {
+                if set.version >= memory.core.applied_version() {
                     memory.told.extend(specs);
                     self.note_doomed(&set);
                     if let Some(gateway) = &mut self.gateway {
@@ -258,7 +258,7 @@ impl SimAgent {
             }
             ToAgent::Confirmed { session, sent } => {
                 if session == self.disk.session {
-                    self.input(CoreInput::Heard { sent_ms: sent }, random, &mut wishes);
+                    self.input(CoreInput::HeartbeatAcked { sent_ms: sent }, random, &mut wishes);
                 }
             }
             ToAgent::Sealed { life, .. } if life != self.life => {}
@@ -434,8 +434,8 @@ impl SimAgent {
                 let outcome = Outcome::Ended { cause: Cause::Error, reason: "given up".into() };
                 soon(10, 2_000, CoreInput::NotStarted { key, outcome });
             }
-            CoreEffect::Beat => wishes.later.push((1, HostEvent::Beat)),
-            CoreEffect::Hold { key, until_ms } => {
+            CoreEffect::SendHeartbeat => wishes.later.push((1, HostEvent::Beat)),
+            CoreEffect::ExtendLease { key, until_ms } => {
                 memory.until.insert(key.clone(), until_ms);
                 wishes.later.push((random.between(1, 50), HostEvent::Hold(key, until_ms)));
             }
@@ -448,7 +448,7 @@ impl SimAgent {
                 wishes.later.push((random.between(1, 50), HostEvent::Spawn(key)));
             }
             // In the simulation, results are collected almost immediately anyway.
-            CoreEffect::Follow(_) | CoreEffect::Hurry(_) => {}
+            CoreEffect::Follow(_) | CoreEffect::ExpeditePublish(_) => {}
             CoreEffect::Orphans(keys) => memory.orphans = keys,
             CoreEffect::Stop { key, grace_ms } => {
                 wishes.stopped.push(key.clone());

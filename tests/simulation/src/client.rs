@@ -185,7 +185,7 @@ pub(crate) fn submission_of(text: &str, principal: &str, now: u64, keys: u64) ->
         readers: BTreeMap::new(),
         no_cache: false,
         priority: 0,
-        again: None,
+        resubmits: None,
         policy: Default::default(),
         pinned: BTreeMap::new(),
         data_trigger: None,

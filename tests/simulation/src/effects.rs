@@ -108,7 +108,7 @@ impl World {
         let (life, ticks) = (seat.life, !server.is_alone());
         let longest = seat.slow_ms.filter(|_| server.peer.is_writing() && !seat.is_writing);
         seat.is_writing |= longest.is_some();
-        let tells = server.peer.has_to_tell() && !seat.is_telling;
+        let tells = server.peer.needs_commit_notification() && !seat.is_telling;
         seat.is_telling |= tells;
         if ticks && !std::mem::replace(&mut seat.ticks, ticks) {
             self.after(self.tick_ms, SimEvent::Tick(peer, life));
@@ -141,7 +141,7 @@ impl World {
             self.summary.reads += 1;
         }
         for envelope in out.peers {
-            if envelope.names_snapshot {
+            if envelope.offers_snapshot {
                 let (wait, arrived) = (self.random.between(10, 5_000), self.random.chance(900));
                 self.after(wait, SimEvent::Sent { from: peer, life, to: envelope.to, arrived });
             }
@@ -200,7 +200,7 @@ impl World {
             let stands =
                 |host: &NodeName| self.paused.get(host).is_some_and(|until| *until > self.now);
             invariants::check_alone(state, &self.hosts, stands, name, &key)?;
-            let behind = |(attempt, _): (&Attempt, _)| attempt.after.is_some();
+            let behind = |(attempt, _): (&Attempt, _)| attempt.predecessor.is_some();
             self.summary.chained += u64::from(state.worker(&key).is_some_and(behind));
             gpu_shares::count_start(state, &key, &mut self.summary.research);
             self.started.insert(key, self.now);

@@ -84,7 +84,7 @@ impl World {
         let seat = &mut self.seats[peer];
         seat.slow_ms = Some(longest);
         if let Some(server) = &mut seat.server {
-            server.peer.set_slow(true);
+            server.peer.set_slow_disk(true);
         }
         let until = self.random.between(1_000, longest.max(20_000));
         self.after(until, SimEvent::Fast(peer));
@@ -194,7 +194,7 @@ impl World {
         crate::raft_invariants::RaftInvariants::check_return(seat.id, &server.peer, &seat.seen)?;
         server.journal.take();
         let (life, is_slow) = (seat.life, seat.slow_ms.is_some());
-        seat.server.insert(server).peer.set_slow(is_slow);
+        seat.server.insert(server).peer.set_slow_disk(is_slow);
         self.serve(peer, |server, turn| server.wake(turn))?;
         self.check_opens(peer)?;
         self.after(100, SimEvent::Reconcile(peer, life));

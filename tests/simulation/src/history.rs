@@ -241,7 +241,9 @@ impl AppliedHistory {
                     summary.lost += u64::from(reason.contains(" was lost: no heartbeat"));
                     self.ended.note(state, task, attempt);
                 }
-                EventKind::AttemptStopping { reason, .. } if reason.starts_with("given back") => {
+                EventKind::AttemptStopping { reason, .. }
+                    if reason.starts_with("requeued") || reason.starts_with("given back") =>
+                {
                     summary.given_back += 1;
                 }
                 _ => {}

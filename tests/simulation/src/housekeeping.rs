@@ -104,7 +104,7 @@ fn change_access(now: u64, random: &mut SimRng) -> Command {
         6 => Command::RaiseTokenAlarm(RaiseTokenAlarm {
             id: "join-n1".to_owned(),
             secret_hash: Digest::of(b"n1"),
-            asked: Some(name("n6")),
+            requested_name: Some(name("n6")),
             address: "n6".to_owned(),
             times: 1,
         }),
@@ -146,7 +146,7 @@ fn change_registry(state: &State, now: u64, random: &mut SimRng) -> Option<Comma
             let mut submission = submission_of(MONITOR, ADMIN, now, random.below(1 << 60));
             let (name, text) = ("monitor.yaml".to_owned(), MONITOR.to_owned());
             let file = SubmittedFile { name, text, params: BTreeMap::new() };
-            let declaration = TriggerDeclaration::of(&submission.pipeline)?;
+            let declaration = TriggerDeclaration::from_pipeline(&submission.pipeline)?;
             submission.data_trigger = Some(DataTriggerChange::Declare(declaration, file));
             Command::SubmitRun(Box::new(submission))
         }
@@ -177,7 +177,7 @@ fn change_node(state: &State, random: &mut SimRng) -> Option<Command> {
         2 => Command::SetHealth(SetHealth { node: name("n5"), trouble }),
         _ => {
             let apart = trouble.into_iter().map(|reason| (String::new(), reason)).collect();
-            Command::SetApart(SetUnreachableNodes { node: name("n5"), apart })
+            Command::SetApart(SetUnreachableNodes { node: name("n5"), gang_exclusions: apart })
         }
     })
 }
@@ -191,7 +191,7 @@ fn change_cluster(state: &State, random: &mut SimRng) -> Command {
             Command::SetSettings(SetSettings {
                 backups: settings.backups,
                 oldest_agent: settings.oldest_agent,
-                allows_two: settings.allows_two,
+                allows_two_voters: settings.allows_two_voters,
                 expected_revision: settings.revision,
                 principal: ADMIN.to_owned(),
             })

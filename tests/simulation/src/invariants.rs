@@ -23,8 +23,8 @@ pub(crate) fn is_known(state: &State, node: &NodeName, key: &WorkerKey) -> bool 
 /// Returns the chain of attempts whose allocation `attempt` is waiting for, ending with the current
 /// holder.
 fn before(state: &State, attempt: &Attempt) -> Vec<AttemptKey> {
-    let earlier = |key: &AttemptKey| state.attempt(key)?.1.after.clone();
-    std::iter::successors(attempt.after.clone(), earlier).collect()
+    let earlier = |key: &AttemptKey| state.attempt(key)?.1.predecessor.clone();
+    std::iter::successors(attempt.predecessor.clone(), earlier).collect()
 }
 
 /// Returns the live workers on a host, excluding those unknown to a re-bootstrapped cluster, which
@@ -61,7 +61,7 @@ pub(crate) fn check_started(
     if worker.node != *node {
         return Err(format!("worker {key} of node {} was started on {node}", worker.node));
     }
-    if !attempt.go && attempt.after.is_none() {
+    if !attempt.may_start && attempt.predecessor.is_none() {
         return Err(format!("worker {key} was started before its gang was prepared"));
     }
     check_room(state, hosts, node, key)?;

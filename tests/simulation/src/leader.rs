@@ -69,7 +69,7 @@ impl SimLeader {
         Self {
             term,
             last_entry: now,
-            live: LeaderSoftState::by(move || clock.load(Ordering::Relaxed)),
+            live: LeaderSoftState::with_clock(move || clock.load(Ordering::Relaxed)),
             since: now,
             age,
             sessions: BTreeMap::new(),
@@ -85,7 +85,7 @@ impl SimLeader {
 }
 
 impl leader::LeaderContext for SimLeader {
-    fn live(&self) -> &LeaderSoftState {
+    fn soft_state(&self) -> &LeaderSoftState {
         &self.live
     }
 
@@ -95,7 +95,7 @@ impl leader::LeaderContext for SimLeader {
         let turn = self.age.load(Ordering::Relaxed) / UNSURE_MS;
         if u64::from(*first) == turn % 256 {
             let source = io::ErrorKind::TimedOut.into();
-            return Err(StoreError::Io { what: "read", path: "/store".into(), source });
+            return Err(StoreError::Io { operation: "read", path: "/store".into(), source });
         }
         Ok(*second >= 4)
     }
@@ -162,9 +162,9 @@ impl SimServer {
         {
             return Ok(());
         }
-        let admitted = leader::admit(node, &hello, generation, view.index);
+        let admitted = leader::check_may_open_session(node, &hello, generation, view.index);
         let command =
-            admitted.and_then(|()| leader::hello(&view.state, node.clone(), &hello, None));
+            admitted.and_then(|()| leader::node_hello(&view.state, node.clone(), &hello, None));
         let Ok(command) = command else {
             // A deposed leader that does not know it yet is behind what the node has already
             // applied.
@@ -205,7 +205,7 @@ impl SimServer {
             pushed: PushState::default(),
             again: now + RESEND_INTERVAL_MS,
             made_at: None,
-            lost: leader::missing(&view.state, &node, &has),
+            lost: leader::workers_with_lost_logs(&view.state, &node, &has),
             since: now,
         };
         leader.sessions.insert(node.clone(), session);
@@ -246,7 +246,7 @@ impl SimServer {
     ) -> Result<(), FatalError> {
         let view = self.view();
         let (channel, last) = (SealChannel::Log, request.last);
-        match leader::sealed(&view.state, node, &worker, channel, request) {
+        match leader::check_seal_request(&view.state, node, &worker, channel, request) {
             Ok(ControlFlow::Continue(_)) => {
                 let (from, to) = (request.from, request.to);
                 let seal = SealSegment {
@@ -344,12 +344,14 @@ impl SimServer {
                 (session.pushed, session.made_at) = (PushState::default(), None);
             }
             if session.made_at.replace(view.index) == Some(view.index)
-                && session.pushed.held_ms.is_none()
+                && session.pushed.recheck_at_ms.is_none()
                 && serves(&view.state, name)
             {
                 continue;
             }
-            if let Some(set) = session.pushed.next(&leader.live, &view, generation, name, age) {
+            if let Some(set) =
+                session.pushed.next_update(&leader.live, &view, generation, name, age)
+            {
                 turn.out.agents.push((name.clone(), ToAgent::Desired(session.number, set)));
             }
         }

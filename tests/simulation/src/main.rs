@@ -27,6 +27,11 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
+    if bug.is_some() && !cfg!(feature = "planted-bugs") {
+        eprintln!("--planted needs a build with `--features planted-bugs`");
+        return ExitCode::from(2);
+    }
+
     // Silence the default hook; panics are reported with their seed.
     std::panic::set_hook(Box::new(|_| {}));
     match bug {

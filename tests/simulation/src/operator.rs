@@ -50,7 +50,9 @@ impl World {
         if let MembershipChange::Remove(id) = change {
             let is_leader = id == self.seats[leader].id;
             if is_leader && self.laws.voters() > 1 {
-                return self.serve(leader, |server, turn| server.step(turn, RaftInput::HandOver));
+                return self.serve(leader, |server, turn| {
+                    server.step(turn, RaftInput::TransferLeadership)
+                });
             }
             let remove = RemovePeer { peer: id.0, principal: "ops".to_owned() };
             self.serve(leader, |server, turn| {
@@ -78,7 +80,7 @@ impl World {
             let is_open = *eligibility == Eligibility::Open;
             if is_open && self.faults && self.random.chance(40) {
                 let patience = self.random.chance(500).then_some(DurationMs(60_000));
-                let drain = DrainNode { node, patience, reason, principal };
+                let drain = DrainNode { node, timeout: patience, reason, principal };
                 commands.push(Command::DrainNode(drain));
                 self.summary.drained += 1;
             } else if !is_open && (!self.faults || self.random.chance(300)) {
@@ -176,9 +178,9 @@ fn plan(state: &State, random: &mut SimRng) -> Option<Command> {
     let (node, principal) = (random.pick(&nodes)?.clone(), "ops".to_owned());
     if random.chance(150) {
         return Some(Command::PlanMaintenance(PlanMaintenance {
-            whom: NodeSelector::Node(node),
+            selector: NodeSelector::Node(node),
             from: TimestampMs(state.clock.wall.0 + random.between(1_000, 120_000)),
-            lasts: DurationMs(random.between(10_000, 300_000)),
+            duration: DurationMs(random.between(10_000, 300_000)),
             lead: DurationMs(random.below(60_000)),
             reason: String::new(),
             principal,

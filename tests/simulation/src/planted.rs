@@ -3,6 +3,8 @@
 use std::cell::Cell;
 
 use runyard_planted::Bug;
+#[cfg(feature = "planted-bugs")]
+use runyard_planted::plant;
 
 use crate::admin_actions::has_releases;
 use crate::summary::{InvariantViolation, SimOptions};
@@ -57,16 +59,21 @@ pub fn detect(name: &str, options: SimOptions) -> Option<InvariantViolation> {
     match bug {
         // Only coordinators that run the next version have this bug.
         Bug::UngatedChange => IS_UNGATED.set(true),
-        bug => runyard_planted::plant(Some(bug)),
+        bug => plant(Some(bug)),
     }
     let result = run(options);
-    runyard_planted::plant(None);
+    plant(None);
     IS_UNGATED.set(false);
 
     let violation = result.err()?;
     let is_expected =
         rule.is_none_or(|rule| violation.what.starts_with(&format!("release rule {rule}:")));
     (is_expected && run(options).is_ok()).then_some(violation)
+}
+
+#[cfg(not(feature = "planted-bugs"))]
+fn plant(_: Option<Bug>) {
+    panic!("planted bugs need `--features planted-bugs`");
 }
 
 /// Returns the number of the release rule that `bug` breaks.
@@ -85,6 +92,6 @@ fn release_rule(bug: Bug) -> Option<u8> {
 /// Sets whether the coordinator that applies the next entries runs the next version.
 pub(crate) fn run_as(is_next: bool) {
     if IS_UNGATED.get() {
-        runyard_planted::plant(is_next.then_some(Bug::UngatedChange));
+        plant(is_next.then_some(Bug::UngatedChange));
     }
 }

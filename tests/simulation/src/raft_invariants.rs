@@ -167,7 +167,7 @@ impl RaftInvariants {
 
     /// Returns whether a peer is a member of the cluster, voting or not.
     pub(crate) fn has(&self, id: PeerId) -> bool {
-        self.members.1.has(id)
+        self.members.1.contains(id)
     }
 
     /// Returns whether a peer is or ever was a voter.

@@ -58,15 +58,15 @@ impl SimServer {
     fn monitor(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
-        let commands = leader::monitor(&leader.live, &view.state, now);
+        let commands = leader::liveness_commands(&leader.live, &view.state, now);
         let untold = leader::unapplied_reports(&leader.live, &view.state);
         self.propose(turn, commands, ProposalContinuation::Nothing)?;
         for (node, worker) in untold {
-            let report = self.leader.as_ref().and_then(|leader| leader.live.worker(&worker));
+            let report = self.leader.as_ref().and_then(|leader| leader.live.worker_report(&worker));
             self.take_in(turn, node, report.into_iter().collect())?;
         }
         if let Some(leader) = &self.leader {
-            leader::forget(&leader.live, &view.state);
+            leader::prune_reports(&leader.live, &view.state);
         }
         Ok(())
     }
@@ -97,7 +97,8 @@ impl SimServer {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
         let read = |_: &Run, _, path: &str| Err(format!("no simulated run has {path}"));
-        let (commands, _) = leader::deploy(&leader.live, &view.state, now, &read, turn.repository);
+        let (commands, _) =
+            leader::deployment_commands(&leader.live, &view.state, now, &read, turn.repository);
         for command in commands {
             self.propose(turn, vec![command], ProposalContinuation::Nothing)?;
         }
@@ -107,7 +108,7 @@ impl SimServer {
     fn place(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
-        let (entries, _) = leader::place(&leader.live, &view.state, now);
+        let (entries, _) = leader::place_queued_tasks(&leader.live, &view.state, now);
         for commands in entries {
             self.propose(turn, commands, ProposalContinuation::Nothing)?;
         }
@@ -121,10 +122,13 @@ impl SimServer {
         let Some(leader) = self.leader.as_mut().filter(|leader| !leader.is_archiving) else {
             return;
         };
-        let Some(leaving) = leader::leaving(&view.state, &BTreeSet::new(), KEPT) else { return };
+        let Some(leaving) = leader::next_archive_batch(&view.state, &BTreeSet::new(), KEPT) else {
+            return;
+        };
         leader.is_archiving = true;
-        let (manifest, end) = (Digest::of(&leaving.begins().to_le_bytes()), leaving.begins() + 1);
-        let replicas = vec![leaving.begins(); view.state.tasks.size()];
+        let (manifest, end) =
+            (Digest::of(&leaving.start_offset().to_le_bytes()), leaving.start_offset() + 1);
+        let replicas = vec![leaving.start_offset(); view.state.tasks.size()];
         turn.out.segment = Some(leaving.command(ArchiveWriteResult { manifest, end, replicas }));
     }
 
@@ -168,13 +172,13 @@ fn resolution(
     task: &Task,
 ) -> Result<Resolution, (Cause, String)> {
     let inputs = match leader::task_readiness(state, run, stage, task)? {
-        TaskReadiness::Is(resolution) => return Ok(resolution),
+        TaskReadiness::Resolved(resolution) => return Ok(resolution),
         TaskReadiness::Runs(inputs) => inputs,
     };
     if let Some((content_key, result)) = cached_result(repository, run, stage) {
         return Ok(Resolution::Restore { content_key, inputs, result, reason: String::new() });
     }
-    let env = leader::variables(state, run, stage, task)?;
+    let env = leader::task_variables(state, run, stage, task)?;
     Ok(Resolution::Queue { content_key: None, inputs, env, reason: String::new() })
 }
 
@@ -206,7 +210,7 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         return None;
     }
 
-    let mut promote = leader::promotion(state, run, gate).ok()?;
+    let mut promote = leader::gate_promotion(state, run, gate).ok()?;
     if let Some(promotion) = &mut promote {
         if let Err(reason) = state.check_may_release(run) {
             return Some(Command::FailTask(FailTask {

@@ -84,7 +84,7 @@ impl World {
             Err(error) => return Err(failed(error)),
         };
         // Skip the recovery if the state lacks some hosts, which would have to join again.
-        if remains.is_alone || remains.machine.state.nodes.size() < self.hosts.len() {
+        if remains.is_sole_voter || remains.machine.state.nodes.size() < self.hosts.len() {
             return Ok(false);
         }
         if remains.last_index == remains.commit {

@@ -3,7 +3,7 @@
 //! removes the old one once the new one is a voter.
 
 use runyard_consensus::{FatalError, MembershipChange, PeerId, RaftInput};
-use runyard_leader::{allows_two, replaced_peers};
+use runyard_leader::{allows_two_voters, replaced_peers};
 use runyard_state::entity::{PendingReplacement, TokenKind};
 use runyard_state::{Command, CreateToken, JoinPeer, ReplacePeer, RevokeToken};
 use runyard_types::Digest;
@@ -169,8 +169,8 @@ impl SimServer {
         let members = self.peer.status().members;
         let relieved = replaced_peers(self.state(), &members).into_iter();
         let relieved = relieved.map(|(_, remove)| Command::RemovePeer(remove)).collect();
-        let allows_two = allows_two(self.state(), &members);
-        self.step(turn, RaftInput::AllowTwo(allows_two))?;
+        let allows_two = allows_two_voters(self.state(), &members);
+        self.step(turn, RaftInput::AllowTwoVoters(allows_two))?;
         self.propose(turn, relieved, ProposalContinuation::Nothing)
     }
 }

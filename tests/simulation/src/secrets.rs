@@ -103,12 +103,13 @@ pub(crate) struct SecretsDelivery {
 
 impl SecretsDelivery {
     pub(crate) fn new(view: Arc<StateView>, node: NodeName, worker: WorkerKey) -> Self {
-        let answer = match leader::secrets_for(&view.state, &node, &worker, || Ok(key().into())) {
-            Ok(secrets) => {
-                Ok(secrets.into_iter().map(|one| (one.name, one.value.to_vec())).collect())
-            }
-            Err(refusal) => Err(refusal.message().to_owned()),
-        };
+        let answer =
+            match leader::secrets_for_worker(&view.state, &node, &worker, || Ok(key().into())) {
+                Ok(secrets) => {
+                    Ok(secrets.into_iter().map(|one| (one.name, one.value.to_vec())).collect())
+                }
+                Err(refusal) => Err(refusal.message().to_owned()),
+            };
         Self { view, node, worker, answer }
     }
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use runyard_consensus::sim::SimDisk;
 use runyard_consensus::{
     BootstrapConfig, ClusterId, FatalError, LockstepPeer, MembershipChange, OutboundMessage,
-    PeerId, ProposeError, RaftConfig, RaftInput, RaftRole, RecoveredPeer, SLOW_DISK, SnapshotMeta,
-    StartError, StepEffects, init,
+    PeerId, ProposeError, RaftConfig, RaftInput, RaftRole, RecoveredPeer, SLOW_DISK_THRESHOLD,
+    SnapshotMeta, StartError, StepEffects, init,
 };
-use runyard_leader::releases;
+use runyard_leader::release_gang_workers;
 use runyard_proto::agent::Hello;
 use runyard_replication::StateView;
 use runyard_state::{
@@ -142,8 +142,13 @@ fn dir() -> PathBuf {
 /// Initializes the directory of one of the cluster's initial members.
 pub(crate) fn found(disk: &SimDisk, peer: PeerId, voters: &[PeerId]) -> Result<(), StartError> {
     let (group, voters) = (GROUP, voters.to_vec());
-    let founding =
-        BootstrapConfig { group, peer, generation: 1, voters, segment_bytes: SEGMENT_BYTES };
+    let founding = BootstrapConfig {
+        cluster_id: group,
+        peer,
+        generation: 1,
+        voters,
+        segment_bytes: SEGMENT_BYTES,
+    };
     init(&dir(), disk, &founding)
 }
 
@@ -155,8 +160,13 @@ pub(crate) fn enter(
     generation: u64,
 ) -> Result<(), StartError> {
     let (group, voters) = (GROUP, founders.to_vec());
-    let founding =
-        BootstrapConfig { group, peer, generation, voters, segment_bytes: SEGMENT_BYTES };
+    let founding = BootstrapConfig {
+        cluster_id: group,
+        peer,
+        generation,
+        voters,
+        segment_bytes: SEGMENT_BYTES,
+    };
     runyard_consensus::init_joining(&dir(), disk, &founding)
 }
 
@@ -168,8 +178,13 @@ pub(crate) fn restore(
     state: &State,
 ) -> Result<(), StartError> {
     let (group, voters) = (GROUP, vec![peer]);
-    let founding =
-        BootstrapConfig { group, peer, generation, voters, segment_bytes: SEGMENT_BYTES };
+    let founding = BootstrapConfig {
+        cluster_id: group,
+        peer,
+        generation,
+        voters,
+        segment_bytes: SEGMENT_BYTES,
+    };
     runyard_consensus::init_from_snapshot(
         &dir(),
         disk,
@@ -233,7 +248,7 @@ impl SimServer {
     /// Returns whether this is the cluster's only member, which needs no ticks.
     pub(crate) fn is_alone(&self) -> bool {
         let status = self.peer.status();
-        status.members.is_only(self.peer.identity().peer)
+        status.members.is_sole_member(self.peer.identity().peer)
     }
 
     /// Returns the index of the last entry that changed the state.
@@ -376,7 +391,7 @@ impl SimServer {
         change: MembershipChange,
     ) -> Result<(), FatalError> {
         self.last_id += 1;
-        self.step(turn, RaftInput::Change { id: self.last_id, change })
+        self.step(turn, RaftInput::ChangeMembership { id: self.last_id, change })
     }
 
     /// Feeds one input to the real consensus peer and carries out its effects.
@@ -392,11 +407,11 @@ impl SimServer {
     /// Advances the Raft clock. A leader whose disk is too slow transfers leadership.
     pub(crate) fn tick(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         self.step(turn, RaftInput::Tick)?;
-        if !self.is_held_up(turn.now, SLOW_DISK.as_millis() as u64) {
+        if !self.is_held_up(turn.now, SLOW_DISK_THRESHOLD.as_millis() as u64) {
             return Ok(());
         }
         turn.out.hands_over = self.peer.status().role == RaftRole::Leader;
-        self.step(turn, RaftInput::HandOver)
+        self.step(turn, RaftInput::TransferLeadership)
     }
 
     /// Returns whether a disk write has been pending for more than `ms`.
@@ -508,7 +523,7 @@ impl SimServer {
                 let view = self.view();
                 let mut commands = Vec::new();
                 if let Some(leader) = &self.leader {
-                    let released = |key| releases(&leader.live, &view.state, key);
+                    let released = |key| release_gang_workers(&leader.live, &view.state, key);
                     commands.extend(finished.iter().flat_map(released));
                 }
                 self.propose(turn, commands, ProposalContinuation::Nothing)?;

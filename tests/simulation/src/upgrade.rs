@@ -55,7 +55,7 @@ impl World {
         self.server_down(peer);
         let seat = &mut self.seats[peer];
         match fatal {
-            FatalError::CannotApply { .. } | FatalError::Broken(_) if is_outdated => {
+            FatalError::CannotApply { .. } | FatalError::Internal(_) if is_outdated => {
                 seat.is_next = true;
                 self.summary.outdated += 1;
                 Ok(())
@@ -63,10 +63,10 @@ impl World {
             FatalError::CannotApply { .. } => {
                 Err(format!("coordinator {} stopped: {fatal}", seat.id))
             }
-            FatalError::Broken(_) if seat.rot.is_none() => {
+            FatalError::Internal(_) if seat.rot.is_none() => {
                 Err(format!("coordinator {} stopped: {fatal}", seat.id))
             }
-            FatalError::Broken(_) | FatalError::Disk { .. } => Ok(()),
+            FatalError::Internal(_) | FatalError::Disk { .. } => Ok(()),
         }
     }
 }

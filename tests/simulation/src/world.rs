@@ -406,7 +406,7 @@ impl World {
             }
             SimEvent::Tell(peer, life) if self.is_life(peer, life) => {
                 self.seats[peer].is_telling = false;
-                self.serve(peer, |server, turn| server.step(turn, RaftInput::Tell))
+                self.serve(peer, |server, turn| server.step(turn, RaftInput::NotifyCommit))
             }
             SimEvent::Fetched { to, life, from, mark } if self.is_life(to, life) => {
                 self.fetched(to, from, &mark)
@@ -431,7 +431,7 @@ impl World {
             SimEvent::Fast(peer) => {
                 self.seats[peer].slow_ms = None;
                 self.serve(peer, |server, turn| {
-                    server.peer.set_slow(false);
+                    server.peer.set_slow_disk(false);
                     server.write(turn)
                 })
             }

@@ -57,7 +57,7 @@ fn kill_shim(worker: &WorkerDir) {
 }
 
 fn kill_process(worker: &WorkerDir, dice: &mut SeededRng) {
-    let all = worker.remains().unwrap_or_default();
+    let all = worker.live_processes().unwrap_or_default();
     if !all.is_empty() {
         let one = &all[dice.between(0, all.len() as u64) as usize];
         signal(one.pid.cast_unsigned());

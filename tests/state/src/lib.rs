@@ -188,7 +188,7 @@ impl StateFixture {
     }
 
     fn place_workers(&mut self, key: &str, workers: Vec<WorkerPlacement>) -> AttemptKey {
-        let placement = Placement { task: task(key), workers, after: None };
+        let placement = Placement { task: task(key), workers, predecessor: None };
         match self.ok(Command::Place(vec![placement])) {
             CommandReply::Placed(mut items) => items.remove(0).expect("it has room"),
             other => panic!("{other:?}"),
@@ -256,7 +256,7 @@ fn hello(name: NodeName, mounts: &[&str], devices: u32) -> Command {
         simulated: true,
         unhealthy: None,
         busy: None,
-        sign: None,
+        warning: None,
         versions: Default::default(),
     };
     let devices = (0..devices).map(device).collect();
@@ -280,7 +280,7 @@ fn hello(name: NodeName, mounts: &[&str], devices: u32) -> Command {
         until: None,
         reach: Default::default(),
         taints: Default::default(),
-        chains: true,
+        supports_prefetch: true,
         trouble: None,
         workers: Vec::new(),
     }))
@@ -305,7 +305,7 @@ pub fn submission(text: &str, key: Uid) -> Command {
         readers: BTreeMap::new(),
         no_cache: false,
         priority: 0,
-        again: None,
+        resubmits: None,
         policy: Default::default(),
         pinned: BTreeMap::new(),
         data_trigger: None,

@@ -20,7 +20,7 @@ pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
     let mut sizes: Vec<(String, u64)> =
         workers.map(|(worker, folders)| (worker, size(folders))).collect();
     sizes.push(("the code and input cache".into(), ctx.stores.files.bytes()));
-    let frameworks = bytes_on_disk(FrameworkCaches::of(&ctx.paths).folder());
+    let frameworks = bytes_on_disk(FrameworkCaches::new(&ctx.paths).folder());
     sizes.push(("Hugging Face, PyTorch and Triton caches".into(), frameworks));
 
     let state_device = file_system_device(&ctx.paths.root);
@@ -32,7 +32,7 @@ pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
         && engine.store().and_then(file_system_device) == state_device
     {
         // Layers shared by several images count for each. The figure is only a hint for pruning.
-        let (images, _) = ctx.stores.images.all(&engine);
+        let (images, _) = ctx.stores.images.list_present(&engine);
         let bytes = images.iter().map(|image| image.bytes).sum();
         sizes.push(("stage container images".into(), bytes));
     }

@@ -68,7 +68,7 @@ pub(crate) fn enforce_limits(ctx: &CacheContext) {
     let environments = ctx.stores.environments.list().into_iter();
     let environments = environments.map(|environment| {
         (
-            epoch_ms(environment.used),
+            epoch_ms(environment.last_used),
             environment.bytes,
             EvictionCandidate::Environment(environment.key),
         )
@@ -130,7 +130,7 @@ fn idle_entries(
             idle.map(|(last_used, key)| (epoch_ms(last_used), EvictionCandidate::Environment(key))),
         );
     }
-    if includes_store(FrameworkCaches::of(&ctx.paths).folder()) {
+    if includes_store(FrameworkCaches::new(&ctx.paths).folder()) {
         let idle =
             frameworks::list(ctx, false).into_iter().filter(|cache| cache.held_by.is_empty());
         entries
@@ -140,7 +140,7 @@ fn idle_entries(
     let engine = ctx.stores.containers.engine().ok();
     if engine.as_ref().and_then(|engine| engine.store()).is_some_and(includes_store) {
         let users = ctx.registry.image_users();
-        let pulled_images = ctx.stores.images.fetched().into_iter();
+        let pulled_images = ctx.stores.images.pullable_images().into_iter();
         let idle = pulled_images.filter(|(image, _)| !users.contains_key(&image.to_string()));
         entries.extend(idle.map(|(image, used_ms)| (used_ms, EvictionCandidate::Image(image))));
     }

@@ -12,8 +12,8 @@ const KIND: &str = "frameworks";
 
 /// Lists the entries, least recently used first. Walks them only if `with_sizes`.
 pub(super) fn list(ctx: &CacheContext, with_sizes: bool) -> Vec<CacheItem> {
-    let caches = FrameworkCaches::of(&ctx.paths);
-    let item = |FrameworkCache { name, used }: FrameworkCache| {
+    let caches = FrameworkCaches::new(&ctx.paths);
+    let item = |FrameworkCache { name, last_used: used }: FrameworkCache| {
         let users = ctx.registry.framework_cache_users(FrameworkCaches::project(&name));
         if !users.is_empty() {
             caches.touch(&name);
@@ -35,5 +35,5 @@ pub(super) fn list(ctx: &CacheContext, with_sizes: bool) -> Vec<CacheItem> {
 /// Removes an entry unless a worker uses it. Returns whether it was removed.
 pub(super) fn remove(ctx: &CacheContext, name: &str) -> Result<bool, String> {
     let is_in_use = |project: &str| !ctx.registry.framework_cache_users(project).is_empty();
-    FrameworkCaches::of(&ctx.paths).remove(name, is_in_use).map_err(|error| error_chain(&error))
+    FrameworkCaches::new(&ctx.paths).remove(name, is_in_use).map_err(|error| error_chain(&error))
 }

@@ -73,13 +73,13 @@ fn list_and_prune(ctx: &CacheContext, prune: Option<CachePrune>) -> NodeCacheRes
 fn prune_files(ctx: &CacheContext, rule: PruneRule) -> CacheItem {
     let (usage, pruned_bytes) =
         ctx.stores.files.prune(epoch_ms(rule.cutoff), rule.keep_bytes, rule.dry_run);
-    let held = ByteSize(usage.held_bytes);
+    let held = ByteSize(usage.pinned_bytes);
     CacheItem {
         kind: "files".to_owned(),
         bytes: usage.bytes,
         count: usage.count,
         used_ms: usage.used_ms,
-        held_by: match usage.held_bytes {
+        held_by: match usage.pinned_bytes {
             0 => String::new(),
             _ => format!("{held} by workers being prepared"),
         },
@@ -100,7 +100,7 @@ fn prune_environments(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
         name: environment.key,
         bytes: environment.bytes,
         count: 1,
-        used_ms: epoch_ms(environment.used),
+        used_ms: epoch_ms(environment.last_used),
         ..CacheItem::default()
     };
 
@@ -115,7 +115,7 @@ fn prune_environments(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
 fn prune_images(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
     let Ok(engine) = ctx.stores.containers.engine() else { return Vec::new() };
     let users = ctx.registry.image_users();
-    let (present_images, engine_responds) = ctx.stores.images.all(&engine);
+    let (present_images, engine_responds) = ctx.stores.images.list_present(&engine);
 
     let item = |ImageUsage { image, used_ms, bytes }: ImageUsage| {
         let name = image.to_string();

@@ -19,7 +19,7 @@ use runyard_proto::agent::SavedCheckpoint;
 use runyard_support::error_chain;
 use serde::{Deserialize, Serialize};
 
-use crate::state_dir::replace;
+use crate::state_dir::replace_file;
 
 /// The marker file that declares a checkpoint directory complete.
 const DONE_MARKER: &str = ".done";
@@ -141,7 +141,7 @@ impl CheckpointDir {
 
     /// Opens the current checkpoint directory without following symlinks.
     pub(super) fn open(&self) -> Result<RootDir, FileError> {
-        RootDir::open(&self.work)?.below(&self.path)
+        RootDir::open(&self.work)?.open_subdir(&self.path)
     }
 
     /// Returns the complete, unsaved checkpoints in order of completion.
@@ -299,7 +299,7 @@ impl CheckpointDir {
     pub(super) fn persist_index(&self, worker_dir: &Path) {
         let written = serde_json::to_vec(&self.index)
             .map_err(io::Error::from)
-            .and_then(|bytes| replace(&worker_dir.join(INDEX_FILE), &bytes));
+            .and_then(|bytes| replace_file(&worker_dir.join(INDEX_FILE), &bytes));
         if let Err(error) = written {
             tracing::warn!(folder = %worker_dir.display(), %error, "failed to save checkpoint index");
         }

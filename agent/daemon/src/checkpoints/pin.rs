@@ -39,7 +39,7 @@ impl PinnedCheckpoint {
         worker_dir: &Path,
     ) -> Result<Option<(Self, FileListing)>, WorkerFailure> {
         let listing = root
-            .below(&RelPath::default())
+            .open_subdir(&RelPath::default())
             .and_then(|root| scan_paths(root, std::slice::from_ref(step), ScanLimits::default()));
         let mut listing = listing.map_err(|error| WorkerFailure::failure(error_chain(&error)))?;
 
@@ -99,7 +99,7 @@ mod tests {
         fs::remove_dir_all(folder.join("step-1")).expect("removed");
         let read = fs::read_to_string(pinned.path().join("step-1/deep/state"));
         assert_eq!(read.expect("it is there"), "1");
-        assert!(listing.root.read(&listing.files[0].path).is_ok());
+        assert!(listing.root.open_file(&listing.files[0].path).is_ok());
         assert!(pinned.path().join("step-1/deep/empty").is_dir());
         let place = pinned.path().to_owned();
         drop(pinned);

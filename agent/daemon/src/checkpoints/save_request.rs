@@ -23,22 +23,22 @@ const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) enum SaveReason {
     /// The stage is being preempted or evicted. Whatever its exit status, it has not finished its
     /// work.
-    ForItsPlace,
+    Preemption,
     /// The stage is close to its timeout.
-    ByItsLimit,
+    TimeLimit,
 }
 
 /// Returns why the stage was asked to save and exit, if it was. `worker_dir` is the worker's directory.
-pub(crate) fn asked(worker_dir: &Path) -> Option<SaveReason> {
+pub(crate) fn requested_save_reason(worker_dir: &Path) -> Option<SaveReason> {
     match std::fs::read(worker_dir.join(REASON_FILE)).ok()?.as_slice() {
-        b"limit" => Some(SaveReason::ByItsLimit),
-        _ => Some(SaveReason::ForItsPlace),
+        b"limit" => Some(SaveReason::TimeLimit),
+        _ => Some(SaveReason::Preemption),
     }
 }
 
 /// Records that a stage with checkpoints is about to get SIGTERM. From then on, a file that it has
 /// closed is not necessarily complete.
-pub(crate) fn note_termination(ctx: &CheckpointContext) {
+pub(crate) fn record_termination(ctx: &CheckpointContext) {
     if ctx.spec().checkpoints.is_some() {
         // If this fails, the stage's exit status tells the same a moment later.
         let _ = std::fs::write(ctx.worker_dir.join(TERMINATING_FILE), "");
@@ -54,7 +54,7 @@ pub(super) fn is_terminating(worker_dir: &Path) -> bool {
 /// for it to exit. A stage that does not handle the signal may only complete a save in progress.
 pub(crate) async fn save_and_exit(ctx: &CheckpointContext, timeout: Duration) {
     // Inspecting a process that is stuck in the kernel can block, which must not prevent the stop.
-    let request = tokio::time::timeout(timeout, request_save(ctx, SaveReason::ForItsPlace));
+    let request = tokio::time::timeout(timeout, request_save(ctx, SaveReason::Preemption));
     let Ok(signalled) = request.await else { return };
 
     if signalled > 0 {
@@ -96,8 +96,8 @@ pub(crate) async fn checkpoint_before_time_limit(ctx: &CheckpointContext) {
     }
 
     // An earlier agent process may already have asked.
-    if asked(&ctx.worker_dir).is_none() {
-        request_save(ctx, SaveReason::ByItsLimit).await;
+    if requested_save_reason(&ctx.worker_dir).is_none() {
+        request_save(ctx, SaveReason::TimeLimit).await;
     }
 }
 
@@ -112,8 +112,8 @@ async fn request_save(ctx: &CheckpointContext, reason: SaveReason) -> usize {
         };
 
         let reason_text = match reason {
-            SaveReason::ForItsPlace => "place",
-            SaveReason::ByItsLimit => "limit",
+            SaveReason::Preemption => "place",
+            SaveReason::TimeLimit => "limit",
         };
         // Write the file before signalling, since the stage may exit immediately.
         let reason_file = worker_dir.join(REASON_FILE);

@@ -56,7 +56,7 @@ pub(crate) async fn handle_digest_request(
             None => {}
             Some(Ok(Ok(digest))) => report.digest = digest.to_string(),
             Some(Ok(Err(error))) => {
-                let is_transient = !error.is_final();
+                let is_transient = !error.is_permanent();
                 report.refused = pull_failure(&error).reason;
                 report.passing = is_transient;
             }

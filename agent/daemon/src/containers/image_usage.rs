@@ -11,7 +11,7 @@ use runyard_runtime::container::{ContainerEngine, IMAGE_SIZE_TIMEOUT};
 use runyard_support::error_chain;
 use runyard_types::ImageRef;
 
-use crate::state_dir::replace;
+use crate::state_dir::replace_file;
 
 /// Records which images stages have used. The record survives agent restarts.
 #[derive(Debug)]
@@ -42,21 +42,21 @@ impl ImageTracker {
     }
 
     /// Records that a stage is using `image` now.
-    pub(crate) fn note(&self, image: &ImageRef) {
+    pub(crate) fn record_use(&self, image: &ImageRef) {
         let mut last_used_ms = lock(&self.last_used_ms);
         last_used_ms.insert(image.clone(), clock::utc_ms());
         self.save(&last_used_ms);
     }
 
     /// Returns the images that were present at the last check, each with its last use in UTC ms.
-    pub(crate) fn used(&self) -> BTreeMap<ImageRef, u64> {
+    pub(crate) fn last_uses(&self) -> BTreeMap<ImageRef, u64> {
         lock(&self.last_used_ms).clone()
     }
 
     /// Returns the used images that can be pulled again. An image built on this host exists nowhere
     /// else and must not be evicted.
-    pub(crate) fn fetched(&self) -> BTreeMap<ImageRef, u64> {
-        self.used().into_iter().filter(|(image, _)| image.registry() != "localhost").collect()
+    pub(crate) fn pullable_images(&self) -> BTreeMap<ImageRef, u64> {
+        self.last_uses().into_iter().filter(|(image, _)| image.registry() != "localhost").collect()
     }
 
     /// Removes an image. Returns `false` if it was already gone. The engine refuses to remove an
@@ -84,10 +84,10 @@ impl ImageTracker {
 
     /// Returns the tracked images that are present, least recently used first, and `false` if the
     /// engine hangs. If the engine cannot report a size, the last known size is used. Blocks.
-    pub(crate) fn all(&self, engine: &ContainerEngine) -> (Vec<ImageUsage>, bool) {
+    pub(crate) fn list_present(&self, engine: &ContainerEngine) -> (Vec<ImageUsage>, bool) {
         let mut present = Vec::new();
         let mut engine_responds = true;
-        for (image, used_ms) in self.used() {
+        for (image, used_ms) in self.last_uses() {
             let started_at = Instant::now();
             // After one timeout, stop querying the engine.
             match engine_responds.then(|| engine.image_bytes(&image)) {
@@ -115,7 +115,7 @@ impl ImageTracker {
 
     fn save(&self, last_used_ms: &BTreeMap<ImageRef, u64>) {
         let text = serde_json::to_vec(last_used_ms).expect("strings and numbers serialize to JSON");
-        if let Err(error) = replace(&self.file, &text) {
+        if let Err(error) = replace_file(&self.file, &text) {
             tracing::warn!(%error, "failed to save image usage");
         }
     }
@@ -150,10 +150,10 @@ esac
         let images = ImageTracker::open(dir.path().join("images.json"));
         let [fetched, built] =
             ["python:3", "localhost/trainer"].map(|name| ImageRef::parse(name).expect("an image"));
-        images.note(&fetched);
-        images.note(&built);
-        assert_eq!(images.used().len(), 2);
-        assert_eq!(images.fetched().into_keys().collect::<Vec<_>>(), [fetched]);
+        images.record_use(&fetched);
+        images.record_use(&built);
+        assert_eq!(images.last_uses().len(), 2);
+        assert_eq!(images.pullable_images().into_keys().collect::<Vec<_>>(), [fetched]);
     }
 
     #[test]
@@ -162,13 +162,13 @@ esac
         let (file, podman) = (dir.path().join("images.json"), dir.path().join("podman"));
         fs_err::write(&podman, PODMAN).expect("written");
         fs_err::set_permissions(&podman, Permissions::from_mode(0o755)).expect("set");
-        let engine = ContainerEngine::of_command(&[podman.into()]).expect("it is named so");
+        let engine = ContainerEngine::from_command(&[podman.into()]).expect("it is named so");
         let says = |name: &str, what: &str| {
             fs_err::write(dir.path().join(name), what).expect("written");
         };
         let images = ImageTracker::open(file.clone());
         let all = |images: &ImageTracker| {
-            let (all, answers) = images.all(&engine);
+            let (all, answers) = images.list_present(&engine);
             let name = |image: &ImageRef| {
                 let name = image.to_string();
                 name.rsplit('/').next().map(str::to_owned).expect("a name")
@@ -176,8 +176,8 @@ esac
             let all = all.iter().map(|one| (name(&one.image), one.bytes));
             (all.collect::<BTreeMap<_, _>>(), answers)
         };
-        images.note(&ImageRef::parse("python:3").expect("an image"));
-        images.note(&ImageRef::parse("debian:12").expect("an image"));
+        images.record_use(&ImageRef::parse("python:3").expect("an image"));
+        images.record_use(&ImageRef::parse("debian:12").expect("an image"));
         assert_eq!(all(&images), (BTreeMap::new(), true), "nobody has said yet what they take");
         says("python:3", "900");
         says("debian:12", "100");

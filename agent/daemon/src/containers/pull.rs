@@ -63,7 +63,7 @@ impl ContainerManager {
             }
         };
 
-        usage.note(image);
+        usage.record_use(image);
         // If the image has been removed since, starting the container pulls it again.
         if *is_present {
             return Ok(());
@@ -78,7 +78,7 @@ impl ContainerManager {
             *is_present = true;
             // Record it again: a listing during the pull would have found the image absent and
             // dropped its record.
-            usage.note(&image);
+            usage.record_use(&image);
             Ok(())
         })
         .await?
@@ -98,7 +98,7 @@ impl ContainerManager {
                 pull(&engine, &requester, &image)?;
             }
 
-            let entrypoint = engine.program_of(&image).map_err(|error| pull_failure(&error))?;
+            let entrypoint = engine.image_entrypoint(&image).map_err(|error| pull_failure(&error))?;
 if entrypoint.argv.is_empty() { return Err(WorkerFailure::failure(format!(
 "image {image} has no default command; set `run:` to the command that starts the server"
 ))); }

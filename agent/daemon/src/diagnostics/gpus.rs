@@ -11,7 +11,7 @@ use runyard_devices::{
     DevicesError, HealthStatus,
 };
 use runyard_proto::v1::HostCheck;
-use runyard_runtime::MARK;
+use runyard_runtime::WORKER_MARKER;
 use runyard_support::error_chain;
 use runyard_transport::task::blocking;
 
@@ -59,7 +59,7 @@ pub(super) fn check(devices: &DeviceManager, beside_agent: bool) -> HostCheck {
     }
 
     let simulated = inventory.iter().filter(|device| device.simulated).count();
-    let physical_count = inventory.iter().filter(|device| device.slice_of.is_none()).count();
+    let physical_count = inventory.iter().filter(|device| device.mig_parent.is_none()).count();
     let kernel_count = std::fs::read_dir("/proc/driver/nvidia/gpus").map_or(0, Iterator::count);
     unreachable_gpus(physical_count, kernel_count)
         .unwrap_or_else(|| compare_counts(physical_count, simulated, nvidia_smi_count()))
@@ -84,7 +84,7 @@ pub(super) async fn self_test_idle(devices: &Arc<DeviceManager>) {
     let is_free = |device: &DeviceInfo| {
         let is_healthy = matches!(device.health, HealthStatus::Ok | HealthStatus::Warned(_));
         let is_usable = is_healthy || devices.awaits_check(&device.uuid);
-        is_usable && !device.simulated && !device.divided && device.held_by.is_none()
+        is_usable && !device.simulated && !device.is_mig_enabled && device.held_by.is_none()
     };
     let free = devices.inventory().into_iter().filter(is_free);
     let checks: Vec<_> = free
@@ -109,10 +109,10 @@ pub(super) fn self_test_summary(devices: &DeviceManager) -> Option<HostCheck> {
     let (inventory, checks) = (devices.inventory(), devices.checks());
     let results: Vec<_> =
         inventory.iter().filter_map(|info| Some((info.index, checks.get(&info.uuid)?))).collect();
-    let describe = |(index, check): &(u32, &DeviceCheck)| format!("{index}: {}", check.found);
+    let describe = |(index, check): &(u32, &DeviceCheck)| format!("{index}: {}", check.summary);
     let failures: Vec<String> =
         results.iter().filter(|(_, check)| check.passed != Some(true)).map(describe).collect();
-    let copy_rate = results.iter().filter_map(|(_, check)| check.copied).min();
+    let copy_rate = results.iter().filter_map(|(_, check)| check.copy_rate).min();
 
     if results.is_empty() {
         return None;
@@ -144,13 +144,14 @@ fn summarize_errors(errors: &[DeviceErrorCount]) -> HostCheck {
 
     let describe = |error: &DeviceErrorCount| {
         let times =
-            if error.times > 1 { format!(", {} times", error.times) } else { String::new() };
-        format!("{}: {} ({}{times})", error.device, error.sign, error.sign.rule().means)
+            if error.count > 1 { format!(", {} times", error.count) } else { String::new() };
+        format!("{}: {} ({}{times})", error.device, error.symptom, error.symptom.rule().summary)
     };
     let summary =
         format!("{SINCE}: {}", errors.iter().map(describe).collect::<Vec<_>>().join("; "));
 
-    let most_severe = errors.iter().map(|error| error.sign.rule()).max_by_key(|rule| rule.action);
+    let most_severe =
+        errors.iter().map(|error| error.symptom.rule()).max_by_key(|rule| rule.action);
     match most_severe.filter(|rule| rule.action > HealthAction::Warn) {
         // Only the agent knows whether the GPU has been reset since.
         Some(rule) => HostCheck::warn(
@@ -164,7 +165,7 @@ fn summarize_errors(errors: &[DeviceErrorCount]) -> HostCheck {
 
 /// Returns whether the device is in use, and only by worker processes.
 fn is_used_only_by_workers(sample: &DeviceSample) -> bool {
-    let mark = format!("{MARK}=").into_bytes();
+    let mark = format!("{WORKER_MARKER}=").into_bytes();
     let is_worker = |process: &DeviceProcess| {
         match std::fs::read(format!("/proc/{}/environ", process.pid)) {
             Ok(environ) => {
@@ -184,7 +185,7 @@ fn is_used_only_by_workers(sample: &DeviceSample) -> bool {
 fn describe_warning(device: &DeviceInfo) -> Option<String> {
     match &device.health {
         HealthStatus::Warned(reason) => Some(format!("{}: {reason}", device.index)),
-        HealthStatus::Busy(user) if !device.divided => {
+        HealthStatus::Busy(user) if !device.is_mig_enabled => {
             Some(format!("{}: busy ({user})", device.index))
         }
         HealthStatus::Busy(_) | HealthStatus::Ok | HealthStatus::Faulty(_) => None,
@@ -230,8 +231,8 @@ mod tests {
     fn past_gpu_errors_are_reported_with_remedy_for_hardware_faults() {
         let past = |xid, times| DeviceErrorCount {
             device: "GPU 3".into(),
-            sign: Symptom::Xid(xid),
-            times,
+            symptom: Symptom::Xid(xid),
+            count: times,
         };
         assert_eq!(summarize_errors(&[]).found, "none since boot");
         let programs = summarize_errors(&[past(31, 4)]);

@@ -47,7 +47,7 @@ pub async fn first_line(program: &str, arguments: &[&str]) -> Option<String> {
 }
 
 /// Checks for the tools that stages with `python:` need.
-pub async fn python() -> HostCheck {
+pub async fn check_python() -> HostCheck {
     if let Some(uv) = first_line("uv", &["--version"]).await {
         return HostCheck::ok("python", format!("environments built with {uv}"));
     }
@@ -66,7 +66,7 @@ pub async fn python() -> HostCheck {
 }
 
 /// Checks this process's limit on open files.
-pub fn open_files() -> HostCheck {
+pub fn check_open_files() -> HostCheck {
     const NAME: &str = "open files";
     match getrlimit(Resource::RLIMIT_NOFILE) {
         Ok((soft, _)) if soft < FILES_MIN => {

@@ -51,7 +51,7 @@ pub(super) fn command(
 
     let has_terminal = exec.terminal.is_some();
     if job.spec().image.is_empty() {
-        let command = ctx.host.launcher.enter(worker, &exec.argv, &exec.env, has_terminal);
+        let command = ctx.host.launcher.exec_command(worker, &exec.argv, &exec.env, has_terminal);
         return Ok((command.into(), None));
     }
 
@@ -63,8 +63,12 @@ pub(super) fn command(
     let container_exec = ContainerExec {
         uid: &job.uid,
         agent: &ctx.registry.agent_id,
-        doors: &exec_env_dir(&ctx.paths, job),
-        user: if nix::unistd::geteuid().is_root() { container::user(&shim.argv) } else { None },
+        fifo_dir: &exec_env_dir(&ctx.paths, job),
+        user: if nix::unistd::geteuid().is_root() {
+            container::container_user(&shim.argv)
+        } else {
+            None
+        },
         cwd: &job.workspace(&ctx.paths).work(),
         argv: &exec.argv,
         env: &exec.env,

@@ -17,7 +17,7 @@ pub(super) struct AsyncTerminal(AsyncFd<OwnedFd>);
 
 impl AsyncTerminal {
     pub(super) fn new(terminal: PtyMaster) -> io::Result<Self> {
-        async_fd::ready(terminal.into(), Interest::READABLE | Interest::WRITABLE).map(Self)
+        async_fd::register(terminal.into(), Interest::READABLE | Interest::WRITABLE).map(Self)
     }
 }
 

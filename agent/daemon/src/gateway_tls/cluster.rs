@@ -57,7 +57,7 @@ async fn request(
     host: &str,
 ) -> Result<CertifiedKey, String> {
     let (key, files) = (files.key.clone(), files.clone());
-    let csr = blocking(move || AgentKey::kept(&key)?.signing_request()).await;
+    let csr = blocking(move || AgentKey::load_or_generate(&key)?.signing_request()).await;
     let csr = csr.map_err(|error| error_chain(&error))?.map_err(|error| error_chain(&error))?;
 
     let request = CertifyGatewayRequest { csr_der: csr.into(), host: host.to_owned() };

@@ -23,7 +23,7 @@ impl CurrentCertificate {
     }
 
     pub(super) fn validity(&self) -> Option<CertValidity> {
-        CertValidity::of(self.get()?.cert.first()?).ok()
+        CertValidity::from_certificate(self.get()?.cert.first()?).ok()
     }
 }
 

@@ -67,7 +67,10 @@ impl DeviceCheckState {
         if matches!(info.health, HealthStatus::Faulty(_)) {
             self.unhealthy.insert(info.uuid.clone());
         }
-        if info.simulated || info.divided || info.held_by.is_some() || !(is_healthy || awaits_check)
+        if info.simulated
+            || info.is_mig_enabled
+            || info.held_by.is_some()
+            || !(is_healthy || awaits_check)
         {
             self.free_since.remove(&info.uuid);
             return false;

@@ -41,18 +41,18 @@ fn device(info: &DeviceInfo, sample: Option<&DeviceSample>) -> v1::Device {
         last: sample.filter(|sample| sample.at.get() > 0).map(reading),
         busy: busy.to_owned(),
         warning: warning.to_owned(),
-        sign: info.sign.clone().unwrap_or_default(),
+        sign: info.symptom.clone().unwrap_or_default(),
         driver: info.driver.clone().unwrap_or_default(),
         cuda: info.cuda.clone().unwrap_or_default(),
         pci: info.pci.clone().unwrap_or_default(),
         numa_node: info.numa_node,
         nvlink_peers: info.nvlink_peers.clone(),
         topology: info.topology.clone(),
-        slice_of: info.slice_of.clone().unwrap_or_default(),
+        slice_of: info.mig_parent.clone().unwrap_or_default(),
         processes: processes.iter().map(process).collect(),
         compute_capability: info.compute_capability.clone().unwrap_or_default(),
         vbios: info.vbios.clone().unwrap_or_default(),
-        divided: info.divided,
+        divided: info.is_mig_enabled,
         check: None,
         shares: info.shares.iter().map(share).collect(),
     }
@@ -73,8 +73,8 @@ fn check(check: &DeviceCheck) -> v1::DeviceCheck {
     v1::DeviceCheck {
         at_ms: check.at.get(),
         passed: check.passed,
-        found: check.found.clone(),
-        copied_bytes_per_second: check.copied.map(|bytes| bytes.get()),
+        found: check.summary.clone(),
+        copied_bytes_per_second: check.copy_rate.map(|bytes| bytes.get()),
     }
 }
 
@@ -95,7 +95,7 @@ fn reading(sample: &DeviceSample) -> v1::DeviceSample {
         energy_joules: sample.energy_joules,
         sm_clock_mhz: sample.sm_clock_mhz,
         memory_clock_mhz: sample.memory_clock_mhz,
-        slowed: sample.slowed.clone(),
+        slowed: sample.throttle_reasons.clone(),
         pcie_sent_bytes: bytes(sample.pcie_sent),
         pcie_received_bytes: bytes(sample.pcie_received),
         pcie_replays: sample.pcie_replays,

@@ -28,7 +28,7 @@ pub(crate) async fn watch_gpus(
     loop {
         let manager = devices.clone();
         // Waiting for new readings blocks, so use a blocking thread.
-        let waited = blocking(move || manager.wait(seen_generation)).await;
+        let waited = blocking(move || manager.wait_for_change(seen_generation)).await;
         let Ok(generation) = waited else { return };
         if generation == seen_generation {
             continue;
@@ -51,7 +51,9 @@ pub(crate) async fn watch_gpus(
 /// retries their tasks elsewhere.
 fn report_device_faults(devices: &DeviceManager, registry: &WorkerRegistry, outbox: &ReportOutbox) {
     for key in registry.device_holders() {
-        let Some((WorkloadImpact::Stopped, reason)) = devices.work(&key) else { continue };
+        let Some((WorkloadImpact::Stopped, reason)) = devices.workload_impact(&key) else {
+            continue;
+        };
         let has_changed = |report: &runyard_proto::agent::WorkerReport| report.struck != reason;
         if outbox.get(&key).as_ref().is_some_and(has_changed) {
             tracing::warn!(worker = %key, words = reason, "worker hit by device fault");

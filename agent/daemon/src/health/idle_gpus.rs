@@ -76,7 +76,7 @@ fn is_idle(
     let threshold = f64::from(rule.below_permille) / 1_000.0;
     // Hysteresis: a device at the threshold would otherwise change state every second.
     let hysteresis = if was_idle { threshold.min(1.0 - threshold) / 2.0 } else { 0.0 };
-    window.busy().is_some_and(|busy| busy < threshold + hysteresis)
+    window.busy_ratio().is_some_and(|busy| busy < threshold + hysteresis)
 }
 
 /// Describes the idle devices by driver index. Returns an empty string if there are none.

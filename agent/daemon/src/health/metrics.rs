@@ -118,9 +118,9 @@ async fn metrics(
     let devices = gpus::inventory(&ctx.devices);
     let gpu_metrics: Vec<GpuMetrics> =
         devices.into_iter().filter_map(|device| GpuMetrics::new(node, device)).collect();
-    runyard_telemetry::gpus(&gpu_metrics, &mut encoder);
+    runyard_telemetry::encode_gpu_metrics(&gpu_metrics, &mut encoder);
     if query.get("names").is_some_and(|names| names == "dcgm") {
-        runyard_telemetry::dcgm(&gpu_metrics, &mut encoder);
+        runyard_telemetry::encode_dcgm_metrics(&gpu_metrics, &mut encoder);
     }
 
     ([(CONTENT_TYPE, runyard_telemetry::CONTENT_TYPE)], encoder.into_text()).into_response()

@@ -24,9 +24,9 @@ const EVICTION_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct NodePressure {
     /// Why no new work should run here. Empty if there is no pressure.
-    pub(crate) trouble: String,
+    pub(crate) reason: String,
     /// The largest consumers of a full disk. Empty until they are known.
-    pub(crate) owners: String,
+    pub(crate) largest_users: String,
 }
 
 /// Polls every second and publishes the node's pressure in `latest`. `disk` holds the reason why
@@ -71,14 +71,15 @@ pub(crate) async fn watch_pressure(
                 (!shortage.is_empty()).then(|| blocking(move || cache::largest_disk_users(&ctx)));
         }
 
-        let parts = [Some(shortage.clone()), Some(disk.borrow().clone()), devices.drains()];
+        let parts = [Some(shortage.clone()), Some(disk.borrow().clone()), devices.drain_reason()];
         let parts: Vec<String> =
             parts.into_iter().flatten().filter(|part| !part.is_empty()).collect();
-        let pressure = NodePressure { trouble: parts.join("; "), owners: largest_users.clone() };
+        let pressure =
+            NodePressure { reason: parts.join("; "), largest_users: largest_users.clone() };
         if pressure != *latest.borrow() {
             tracing::warn!(
-                room.trouble = pressure.trouble,
-                room.owners = pressure.owners,
+                room.trouble = pressure.reason,
+                room.owners = pressure.largest_users,
                 "node pressure changed"
             );
             latest.send_replace(pressure);
@@ -110,7 +111,7 @@ impl EvictionTask {
         };
         if self.0.as_ref().is_none_or(is_retry_due) {
             let ctx = cache.clone();
-            let bytes_to_free = move || DiskUsage::of(&ctx.paths.root)?.missing();
+            let bytes_to_free = move || DiskUsage::measure(&ctx.paths.root)?.bytes_to_free();
             let ctx = cache.clone();
             let work = blocking(move || cache::free_disk_space(&ctx, bytes_to_free));
             self.0 = Some((Instant::now(), work));
@@ -126,7 +127,7 @@ impl EvictionTask {
 /// Returns a message if the disk is too full for new work, an empty string if it is not, or `None`
 /// if its usage cannot be read.
 fn disk_full_reason(root: &Path, was_short: bool) -> Option<String> {
-    let Some(shortage) = DiskUsage::of(root)?.shortage_message(was_short) else {
+    let Some(shortage) = DiskUsage::measure(root)?.shortage_message(was_short) else {
         return Some(String::new());
     };
     Some(format!("disk full: {shortage} in {}", root.display()))

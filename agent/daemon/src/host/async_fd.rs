@@ -8,12 +8,12 @@ use tokio::io::unix::AsyncFd;
 
 /// Registers `fd` for read readiness.
 pub(crate) fn readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    ready(fd, Interest::READABLE)
+    register(fd, Interest::READABLE)
 }
 
 /// Registers `fd` for the given readiness events.
 #[expect(unsafe_code, reason = "tokio requires a guarantee that `OwnedFd` already provides")]
-pub(crate) fn ready(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
+pub(crate) fn register(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an `OwnedFd` stays open and unchanged until it is dropped. The `AsyncFd` owns it, and
     // nothing replaces or closes it before then.
     let registered = unsafe { AsyncFd::register_with_interest(fd, interest) };

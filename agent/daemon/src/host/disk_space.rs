@@ -19,12 +19,12 @@ pub(crate) fn file_system_device(dir: &Path) -> Option<u64> {
 
 /// Returns the bytes in use on the file system that holds `dir`.
 pub(crate) fn used_bytes(dir: &Path) -> Option<u64> {
-    DiskUsage::of(dir).map(|disk| disk.bytes.0.saturating_sub(disk.bytes.1))
+    DiskUsage::measure(dir).map(|disk| disk.bytes.0.saturating_sub(disk.bytes.1))
 }
 
 /// Returns the free bytes on the file system that holds `dir`.
 pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
-    DiskUsage::of(dir).map(|disk| disk.bytes.1)
+    DiskUsage::measure(dir).map(|disk| disk.bytes.1)
 }
 
 /// A file system's bytes and inodes, each as (total, available).
@@ -35,7 +35,7 @@ pub(crate) struct DiskUsage {
 }
 
 impl DiskUsage {
-    pub(crate) fn of(dir: &Path) -> Option<Self> {
+    pub(crate) fn measure(dir: &Path) -> Option<Self> {
         let disk = statvfs(dir).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
         Some(Self {
@@ -56,7 +56,7 @@ impl DiskUsage {
 
     /// Returns the bytes to free before a shortage ends: 1 if only inodes are lacking, `None` if
     /// nothing is.
-    pub(crate) fn missing(&self) -> Option<u64> {
+    pub(crate) fn bytes_to_free(&self) -> Option<u64> {
         self.shortage_message(true)?;
         Some(self.required_free(true).0.saturating_sub(self.bytes.1).max(1))
     }
@@ -90,10 +90,10 @@ mod tests {
             "not at once"
         );
         assert_eq!(disk(2 * FREE_BYTES_MIN, 2 * FREE_INODES_MIN).shortage_message(true), None);
-        assert_eq!(disk(2 * FREE_BYTES_MIN, 2 * FREE_INODES_MIN).missing(), None);
-        assert_eq!(disk(FREE_BYTES_MIN, 2 * FREE_INODES_MIN).missing(), Some(FREE_BYTES_MIN));
+        assert_eq!(disk(2 * FREE_BYTES_MIN, 2 * FREE_INODES_MIN).bytes_to_free(), None);
+        assert_eq!(disk(FREE_BYTES_MIN, 2 * FREE_INODES_MIN).bytes_to_free(), Some(FREE_BYTES_MIN));
         assert_eq!(
-            disk(2 * FREE_BYTES_MIN, FREE_INODES_MIN).missing(),
+            disk(2 * FREE_BYTES_MIN, FREE_INODES_MIN).bytes_to_free(),
             Some(1),
             "any file is an inode"
         );

@@ -7,9 +7,9 @@ use std::io;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncScope {
     /// Only the given file or directory (fsync).
-    One,
+    File,
     /// The whole file system that contains it (syncfs).
-    All,
+    FileSystem,
 }
 
 /// A function that makes written data durable. Blocks.
@@ -18,7 +18,7 @@ pub type SyncFile = fn(&File, SyncScope) -> io::Result<()>;
 /// The default `SyncFile`, which calls fsync or syncfs.
 pub(crate) fn sync(file: &File, scope: SyncScope) -> io::Result<()> {
     match scope {
-        SyncScope::One => file.sync_all(),
-        SyncScope::All => Ok(nix::unistd::syncfs(file)?),
+        SyncScope::File => file.sync_all(),
+        SyncScope::FileSystem => Ok(nix::unistd::syncfs(file)?),
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bo
     if job.is_adopted() {
         match upload::sealed_to(ctx, &job.key, Channel::Log).await {
             Ok(offset) => log.move_to(offset),
-            Err(SegmentSealError::Unknown) => return false,
+            Err(SegmentSealError::UnknownWorker) => return false,
             Err(SegmentSealError::OffsetMismatch) => {}
         }
     }
@@ -57,7 +57,7 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bo
         match log.seal(has_ended).await {
             Ok(true) => return true,
             Ok(false) => {}
-            Err(SegmentSealError::Unknown) => return false,
+            Err(SegmentSealError::UnknownWorker) => return false,
             Err(SegmentSealError::OffsetMismatch) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
@@ -69,10 +69,10 @@ pub(crate) async fn close(ctx: &Arc<LogContext>, key: &WorkerKey) {
         let offset = match upload::sealed_to(ctx, key, Channel::Log).await {
             Ok(offset) => offset,
             Err(SegmentSealError::OffsetMismatch) => 0,
-            Err(SegmentSealError::Unknown) => return,
+            Err(SegmentSealError::UnknownWorker) => return,
         };
         match upload::close(ctx, key, Channel::Log, offset).await {
-            Ok(_) | Err(SegmentSealError::Unknown) => return,
+            Ok(_) | Err(SegmentSealError::UnknownWorker) => return,
             Err(SegmentSealError::OffsetMismatch) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
@@ -296,7 +296,7 @@ fn read(
         if records.is_empty() {
             break;
         }
-        for record in records.into_iter().map(record) {
+        for record in records.into_iter().map(to_segment_record) {
             bytes += record.data.len();
             builder.push(&record).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         }
@@ -308,7 +308,7 @@ fn read(
 }
 
 /// Converts a spool record to a segment record.
-pub(super) fn record(record: runyard_runtime::spool::SpoolRecord) -> SegmentRecord {
+pub(super) fn to_segment_record(record: runyard_runtime::spool::SpoolRecord) -> SegmentRecord {
     let (data, cut_bytes) = match record.body {
         RecordBody::Data(data) => (Bytes::from(data), 0),
         RecordBody::Cut { len, .. } => (Bytes::new(), len),
@@ -324,7 +324,7 @@ pub(super) fn record(record: runyard_runtime::spool::SpoolRecord) -> SegmentReco
 }
 
 /// Waits until the counter changes.
-pub(super) async fn changed(counter: &mut watch::Receiver<u64>) {
+pub(super) async fn wait_for_change(counter: &mut watch::Receiver<u64>) {
     if counter.changed().await.is_err() {
         // The sender lives as long as the worker handle that the caller holds.
         std::future::pending::<()>().await;
@@ -334,6 +334,6 @@ pub(super) async fn changed(counter: &mut watch::Receiver<u64>) {
 /// Waits until the spool has grown, then a little longer. Most workers with little output end
 /// during the delay, and a constantly growing spool is not polled constantly.
 async fn wait_for_growth(counter: &mut watch::Receiver<u64>) {
-    changed(counter).await;
+    wait_for_change(counter).await;
     tokio::time::sleep(POLL_INTERVAL).await;
 }

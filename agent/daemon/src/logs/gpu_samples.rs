@@ -25,7 +25,7 @@ struct GpuInterval {
 impl GpuSampler {
     /// Takes the latest readings. Returns the lines of each interval that they complete: its mean
     /// utilization and peak memory, as far as the driver reports them.
-    pub(super) fn take(&mut self, devices: &[String], samples: &[DeviceSample]) -> Vec<u8> {
+    pub(super) fn add_samples(&mut self, devices: &[String], samples: &[DeviceSample]) -> Vec<u8> {
         let mut lines = Vec::new();
         for sample in samples {
             let Some(index) = devices.iter().position(|uuid| *uuid == sample.uuid) else {
@@ -85,7 +85,8 @@ mod tests {
                 memory_used: Some(ByteSize(bytes)),
                 ..DeviceSample::default()
             };
-            let lines = sampler.take(&["a".into(), "b".into()], &[sample("b"), sample("other")]);
+            let lines =
+                sampler.add_samples(&["a".into(), "b".into()], &[sample("b"), sample("other")]);
             Lines::default().push(&lines, |line| found.push((line.values[0].clone(), line.at_ms)));
         }
         let point = |name: &str, value| ((format!("runyard/gpu1/{name}"), value), Some(10_000));

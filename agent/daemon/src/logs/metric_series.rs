@@ -35,7 +35,7 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) {
         // Part of an adopted worker's series may already be sealed; resume from there.
         let may_be_sealed = restart > 0 || job.is_adopted();
         match ship(ctx, job, may_be_sealed).await {
-            Ok(()) | Err(SegmentSealError::Unknown) => return,
+            Ok(()) | Err(SegmentSealError::UnknownWorker) => return,
             Err(SegmentSealError::OffsetMismatch) => {}
         }
     }
@@ -135,7 +135,7 @@ impl MetricsShipper {
             let gpu_lines = if spec.devices.is_empty() {
                 Vec::new()
             } else {
-                self.gpus.take(&spec.devices, &self.ctx.devices.samples())
+                self.gpus.add_samples(&spec.devices, &self.ctx.devices.samples())
             };
             worker::merge_new_metrics(paths, &self.job, gpu_lines).await
         };
@@ -148,7 +148,7 @@ impl MetricsShipper {
 
     fn report(&mut self) {
         let mut latest = WorkerReport {
-            metrics: self.metrics.last().clone(),
+            metrics: self.metrics.latest_values().clone(),
             rungs: self.metrics.rungs().cloned(),
             ..WorkerReport::default()
         };
@@ -200,14 +200,14 @@ impl MetricsShipper {
         match self.queue.end().offset - self.queue.start() {
             0 => {}
             bytes if bytes >= SEGMENT_BYTES as u64 => self.seal(false).await?,
-            _ => self.schedule.queued(has_metrics, Instant::now()),
+            _ => self.schedule.record_queued(has_metrics, Instant::now()),
         }
         Ok(())
     }
 
     async fn seal(&mut self, is_last: bool) -> Result<(), SegmentSealError> {
         let (from, end) = (self.queue.start(), self.queue.end());
-        self.schedule.sealed();
+        self.schedule.record_sealed();
 
         let mut builder = SegmentBuilder::new(from);
         let pushed = self.queue.take().iter().try_for_each(|record| builder.push(record));

@@ -36,7 +36,7 @@ pub(super) struct SealSchedule {
 }
 
 impl SealSchedule {
-    pub(super) fn queued(&mut self, has_metrics: bool, now: Instant) {
+    pub(super) fn record_queued(&mut self, has_metrics: bool, now: Instant) {
         self.any_since.get_or_insert(now);
         if has_metrics {
             self.metrics_since.get_or_insert(now);
@@ -52,7 +52,7 @@ impl SealSchedule {
                 && limit.try_acquire(now)
     }
 
-    pub(super) fn sealed(&mut self) {
+    pub(super) fn record_sealed(&mut self) {
         self.any_since = None;
         self.metric_seals += usize::from(self.metrics_since.take().is_some());
     }
@@ -69,9 +69,9 @@ mod tests {
         for second in 0..seconds {
             let now = start + Duration::from_secs(second);
             for schedule in &mut all {
-                schedule.queued(has_metrics(second), now);
+                schedule.record_queued(has_metrics(second), now);
                 if schedule.is_due(&limit, now) {
-                    schedule.sealed();
+                    schedule.record_sealed();
                     seals.push(second);
                 }
             }

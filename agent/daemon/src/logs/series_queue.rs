@@ -7,7 +7,7 @@ use runyard_blobs::segment::SegmentRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::metrics::SERIES_BYTES_MAX;
-use crate::state_dir::replace;
+use crate::state_dir::replace_file;
 
 const POSITIONS_FILE: &str = "series-positions";
 /// Number of segment ends that are saved. An earlier agent process may have had a seal in flight.
@@ -39,7 +39,7 @@ impl SeriesPosition {
         let mut positions = saved_positions(folder);
         positions.drain(..positions.len().saturating_sub(POSITIONS_MAX - 1));
         positions.push(self);
-        replace(&folder.join(POSITIONS_FILE), &serde_json::to_vec(&positions)?)
+        replace_file(&folder.join(POSITIONS_FILE), &serde_json::to_vec(&positions)?)
     }
 }
 

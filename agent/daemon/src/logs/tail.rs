@@ -16,7 +16,7 @@ use runyard_types::{ProjectName, WorkerKey};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::follow::{READ_BYTES, changed, record};
+use super::follow::{READ_BYTES, to_segment_record, wait_for_change};
 use crate::agent_log::AgentLogBuffer;
 use crate::client::CoordinatorClient;
 use crate::fault::WorkerFailure;
@@ -92,8 +92,8 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, sender: mpsc::Sende
             TailAction::Wait if !request.follow => return,
             // Cancel-safe: the branches only observe counters and a timer.
             TailAction::Wait => tokio::select! {
-                () = changed(&mut output) => {}
-                () = changed(&mut state) => {}
+                () = wait_for_change(&mut output) => {}
+                () = wait_for_change(&mut state) => {}
                 () = tokio::time::sleep(FALLBACK_POLL_INTERVAL) => {}
                 () = sender.closed() => return,
             },
@@ -107,11 +107,11 @@ async fn stream_agent_log(
     request: &TailRequest,
     sender: mpsc::Sender<TailChunk>,
 ) {
-    let mut written = log.written();
+    let mut written = log.subscribe();
     let mut offset = request.from;
     loop {
         written.mark_unchanged();
-        for part in log.from(offset) {
+        for part in log.events_from(offset) {
             offset = part.offset + part.data.len() as u64;
             let chunk = TailChunk { ticket: request.ticket.clone(), part: Some(part) };
             if sender.send(chunk).await.is_err() {
@@ -219,7 +219,7 @@ fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<TailRead, WorkerF
         (false, true) => TailAction::Wait,
         (false, false) => TailAction::More,
     };
-    let records = merge_adjacent(records.into_iter().map(record));
+    let records = merge_adjacent(records.into_iter().map(to_segment_record));
     Ok(TailRead { records, reader, lost_at, next })
 }
 

@@ -30,7 +30,7 @@ pub(super) enum SegmentSealError {
     /// The segment does not start at the sealed offset. The caller should query that offset.
     OffsetMismatch,
     /// The cluster no longer knows the worker.
-    Unknown,
+    UnknownWorker,
 }
 
 /// A log segment that is ready to be sealed.
@@ -188,7 +188,7 @@ async fn seal(
         };
 
         match status.code() {
-            Code::NotFound => return Err(SegmentSealError::Unknown),
+            Code::NotFound => return Err(SegmentSealError::UnknownWorker),
             Code::FailedPrecondition | Code::AlreadyExists => {
                 tracing::debug!(worker = %key, %status, "log segment rejected: offset mismatch");
                 return Err(SegmentSealError::OffsetMismatch);

@@ -52,7 +52,7 @@ fn search(workspace: &RootDir, limits: SearchLimits, files: &mut Vec<FoundEventF
 
     while let Some((path, is_nested)) = queue.pop() {
         // The stage may have removed the directory, or replaced it with a link.
-        let Ok(fd) = workspace.dir(&path) else { continue };
+        let Ok(fd) = workspace.open_dir(&path) else { continue };
         // Another file system may be remote, and of any size.
         if !fstat(&fd).is_ok_and(|stat| *device.get_or_insert(stat.st_dev) == stat.st_dev) {
             continue;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::discovery::{FoundEventFile, SearchLimits, find_event_files, unix_ms};
 use super::event_records::{BatchEnd, read_records};
 use super::event_scalars::{Event, metric_name};
-use super::notes::{MergeFault, MergeNotes, shown};
+use super::notes::{MergeFault, MergeNotes, escape_for_message};
 use super::point::{MetricPoint, PointWriter};
 
 /// Maximum number of event files per worker.
@@ -79,7 +79,7 @@ pub(super) fn discover(
 /// The surroundings of one read of an event file.
 #[derive(Debug)]
 pub(super) struct EventFileRead<'a> {
-    pub(super) space: &'a RootDir,
+    pub(super) workspace: &'a RootDir,
     /// When the worker started, in Unix milliseconds.
     pub(super) started_ms: u64,
     /// Whether the stage has ended, so that an incomplete record stays incomplete.
@@ -95,7 +95,7 @@ impl EventFile {
             // While the stage runs, the next read tries again.
             if read.is_final {
                 let path = self.display_path();
-                let error = shown(&error_chain(&error));
+                let error = escape_for_message(&error_chain(&error));
                 read.notes.add(MergeFault::Unreadable, || {
                     format!("failed to read TensorBoard event file `{path}`: {error}")
                 });
@@ -105,7 +105,10 @@ impl EventFile {
     }
 
     fn try_read(&mut self, read: &mut EventFileRead<'_>) -> io::Result<bool> {
-        let file = match read.space.read(&RelPath::parse(&self.path).map_err(io::Error::other)?) {
+        let file = match read
+            .workspace
+            .open_file(&RelPath::parse(&self.path).map_err(io::Error::other)?)
+        {
             Err(FileError::Missing(..) | FileError::Link(..)) => return Ok(false),
             other => other.map_err(io::Error::other)?,
         };
@@ -197,7 +200,7 @@ impl EventFile {
     }
 
     fn display_path(&self) -> String {
-        shown(self.path.strip_prefix("work/").unwrap_or(&self.path))
+        escape_for_message(self.path.strip_prefix("work/").unwrap_or(&self.path))
     }
 }
 

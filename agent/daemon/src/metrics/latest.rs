@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use runyard_evaluation::metrics::{GPU_PREFIX, Line, NAME_BYTES_MAX, NAMES_MAX, is_valid_name};
 use runyard_proto::agent::{RungRule, RungValues, WorkerReport};
 
-use super::notes::{MergeFault, MergeNotes, shown};
+use super::notes::{MergeFault, MergeNotes, escape_for_message};
 use super::point::MetricPoint;
 use super::rungs::RungTracker;
 
@@ -56,7 +56,7 @@ impl LatestPoints {
                 format!(
                     "skipped the metric `{}`: a name must have 1 to {NAME_BYTES_MAX} bytes, no control \
                      characters, and not start with `{GPU_PREFIX}`",
-                    shown(name)
+                    escape_for_message(name)
                 )
             });
             return false;
@@ -85,7 +85,7 @@ impl LatestPoints {
             // A first point at step 0 may be followed by real steps, and must not take their rung.
             let step = if is_first { Some(point.step) } else { step };
             let values = vec![(point.name.clone(), point.value)];
-            rungs.take(&Line { step, values, ..Line::default() });
+            rungs.add_line(&Line { step, values, ..Line::default() });
         }
         step
     }
@@ -131,7 +131,7 @@ fn fits_name_limits(count: usize, bytes: usize, name: &str, notes: &mut MergeNot
             format!(
                 "skipped the metric `{}` and all later new ones: a task can have {NAMES_MAX} metric \
                  names of {} KiB in all; pass steps as steps, not as part of a name",
-                shown(name),
+                escape_for_message(name),
                 ALL_NAMES_BYTES_MAX >> 10
             )
         });

@@ -18,11 +18,11 @@ use super::duplicates::{DuplicateFilter, PointVerdict};
 use super::event_files::{self, EventFile, EventFileRead};
 use super::latest::{LatestPoints, MergedSummary};
 use super::mlflow_inbox::{INBOX_FILE, MlflowInboxReader};
-use super::notes::{MergeFault, MergeNotes, shown};
+use super::notes::{MergeFault, MergeNotes, escape_for_message};
 use super::point::MetricPoint;
 use super::stage_file::read_metrics_chunk;
-use crate::state_dir::replace;
-use crate::worker_layout::SPACE;
+use crate::state_dir::replace_file;
+use crate::worker_layout::WORKSPACE_DIR;
 
 /// The file of merged points, in a worker's directory.
 pub(crate) const MERGED_POINTS_FILE: &str = "merged-points";
@@ -69,7 +69,7 @@ pub(super) fn has_no_sources(folder: &Path, entries_max: usize) -> bool {
     let limits = SearchLimits { since_ms: 0, entries_max, files_max: 0 };
     let has_no_events = |workspace: RootDir| find_event_files(&workspace, limits).1;
     matches!(folder.join(INBOX_FILE).try_exists(), Ok(false))
-        && RootDir::open(&folder.join(SPACE)).is_ok_and(has_no_events)
+        && RootDir::open(&folder.join(WORKSPACE_DIR)).is_ok_and(has_no_events)
 }
 
 impl MetricMerger {
@@ -132,7 +132,7 @@ impl MetricMerger {
     }
 
     fn read_sources(&mut self, is_final: bool) -> MergedSummary {
-        let workspace = RootDir::open(&self.folder.join(SPACE)).ok();
+        let workspace = RootDir::open(&self.folder.join(WORKSPACE_DIR)).ok();
         let started_at = Instant::now();
         if let Some(workspace) = &workspace
             && (is_final || started_at >= self.next_search)
@@ -175,13 +175,8 @@ impl MetricMerger {
             let Some(workspace) = workspace else { break };
             let MergeProgress { event_files, notes, .. } = &mut self.progress;
             let started_ms = self.started_ms;
-            let mut read = EventFileRead {
-                space: workspace,
-                started_ms,
-                is_final,
-                notes,
-                points: &mut points,
-            };
+            let mut read =
+                EventFileRead { workspace, started_ms, is_final, notes, points: &mut points };
             has_more |= event_files[index].read(&mut read);
             self.merge(&mut points, &mut lines);
             if lines.len() >= APPEND_BYTES {
@@ -195,7 +190,8 @@ impl MetricMerger {
 
     fn read_stage_file(&mut self) -> bool {
         let (lines, offset) = &mut self.stage_lines;
-        let bytes = read_metrics_chunk(&self.folder.join(SPACE), *offset).unwrap_or_default();
+        let bytes =
+            read_metrics_chunk(&self.folder.join(WORKSPACE_DIR), *offset).unwrap_or_default();
         *offset += bytes.len() as u64;
         lines.push(&bytes, |line| {
             let Some(step) = line.step else { return };
@@ -217,7 +213,7 @@ impl MetricMerger {
                     format!(
                         "event files in several directories have different values of `{}` for the same \
                          steps, and only one was kept per step; give each curve its own tag",
-                        shown(&point.name)
+                        escape_for_message(&point.name)
                     )
                 }),
             }
@@ -247,6 +243,6 @@ impl MetricMerger {
         let mut options = fs::OpenOptions::new();
         let options = options.write(true).create(true).truncate(false).mode(0o600);
         options.open(self.folder.join(MERGED_POINTS_FILE))?.file().write_all_at(lines, offset)?;
-        replace(&self.folder.join(PROGRESS_FILE), &serde_json::to_vec(&self.progress)?)
+        replace_file(&self.folder.join(PROGRESS_FILE), &serde_json::to_vec(&self.progress)?)
     }
 }

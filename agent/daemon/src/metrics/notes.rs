@@ -34,7 +34,7 @@ impl MergeNotes {
 }
 
 /// Returns a stage's file or metric name in a form that is safe and short enough for a message.
-pub(super) fn shown(name: &str) -> String {
+pub(super) fn escape_for_message(name: &str) -> String {
     let escaped: String = name.chars().take(161).flat_map(char::escape_debug).collect();
     runyard_text::shorten(&escaped, 160)
 }

@@ -19,7 +19,7 @@ impl RungTracker {
         Self { steps: rule.steps.clone(), reached, points: 0, is_resumed: rule.is_resumed }
     }
 
-    pub(super) fn take(&mut self, line: &Line) {
+    pub(super) fn add_line(&mut self, line: &Line) {
         let point = line.values.iter().find(|(name, _)| *name == self.reached.metric);
         let Some((_, value)) = point else { return };
         // The points before the checkpoint are unknown, so the count would name too early a rung.
@@ -55,7 +55,7 @@ mod tests {
         let mut rungs = RungTracker::new(&rule);
         for (step, name, value) in points {
             let values = vec![((*name).to_owned(), *value)];
-            rungs.take(&Line { step: *step, values, ..Line::default() });
+            rungs.add_line(&Line { step: *step, values, ..Line::default() });
         }
         rungs.reached().map(|it| it.values.clone().into_iter().collect()).unwrap_or_default()
     }

@@ -64,12 +64,12 @@ impl MetricsTracker {
     }
 
     /// Returns the latest value of each metric.
-    pub(crate) fn last(&self) -> &BTreeMap<String, f64> {
+    pub(crate) fn latest_values(&self) -> &BTreeMap<String, f64> {
         &self.latest.values
     }
 
     /// Returns a warning that describes the skipped lines, if any.
-    pub(crate) fn complaint(&self) -> Option<String> {
+    pub(crate) fn skipped_lines_warning(&self) -> Option<String> {
         let first = self.latest.first_skip_reason.as_ref()?;
         Some(match self.latest.skipped_lines {
             1 => format!("skipped 1 line of $RUNYARD_METRICS: {first}"),
@@ -83,7 +83,7 @@ impl MetricsTracker {
 impl LatestMetrics {
     fn add_line(&mut self, line: Line) {
         if let Some(rungs) = &mut self.rungs {
-            rungs.take(&line);
+            rungs.add_line(&line);
         }
 
         let mut skip_reason = line.refused;
@@ -118,13 +118,13 @@ mod tests {
     fn last_valid_value_of_each_metric_wins() {
         let metrics = read("{\"loss\": 2, \"acc\": 0.5}\n{\"loss\": NaN}\n{\"loss\": 1.5}");
         let expected = [("acc", 0.5), ("loss", 1.5)];
-        assert_eq!(metrics.last(), &expected.map(|(k, v)| (k.to_owned(), v)).into());
-        assert_eq!(metrics.complaint(), None);
+        assert_eq!(metrics.latest_values(), &expected.map(|(k, v)| (k.to_owned(), v)).into());
+        assert_eq!(metrics.skipped_lines_warning(), None);
     }
 
     #[test]
     fn a7_skipped_metric_lines_are_counted_and_first_is_reported() {
-        let complaint = |text: &str| read(text).complaint().expect("said");
+        let complaint = |text: &str| read(text).skipped_lines_warning().expect("said");
         let text = complaint("{\"a\": 1}\nnot json\n[1]\n{\"b\": \"x\"}\n");
         assert!(
             text.starts_with("skipped 3 lines") && text.contains("line 2: invalid JSON"),
@@ -132,7 +132,7 @@ mod tests {
         );
         assert!(complaint("[1]").starts_with("skipped 1 line"));
         let many: String = (0..1_500).map(|n| format!("{{\"m{n}\": {n}}}\n")).collect();
-        assert_eq!(read(&many).last().len(), NAMES_MAX);
+        assert_eq!(read(&many).latest_values().len(), NAMES_MAX);
         assert!(complaint(&many).contains("more than 1000"));
     }
 }

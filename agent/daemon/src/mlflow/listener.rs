@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 
 use super::MlflowContext;
 use crate::error::AgentError;
-use crate::state_dir::{AgentPaths, replace};
+use crate::state_dir::{AgentPaths, replace_file};
 use crate::worker::MlflowAccess;
 
 /// Maximum concurrent connections. Others wait in the kernel's accept queue.
@@ -60,7 +60,7 @@ impl MlflowListener {
         let key = saved.key;
         if port != saved.port {
             let text = serde_json::to_vec(&SavedEndpoint { port, key }).map_err(Into::into);
-            if let Err(error) = text.and_then(|text| replace(&path, &text)) {
+            if let Err(error) = text.and_then(|text| replace_file(&path, &text)) {
                 tracing::warn!(%error, "failed to save the MLflow endpoint; running stages will lose it if the agent restarts");
             }
         }

@@ -24,7 +24,7 @@ pub(super) type ScanResultSender = watch::Sender<Option<ScanResult>>;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ScanTarget {
     pub(crate) path: PathBuf,
-    pub(crate) content: bool,
+    pub(crate) hashes_content: bool,
     /// The user to read as, if not the agent's own. A file server may deny root, or everyone but
     /// the owner.
     pub(crate) user: Option<Account>,
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     fn mount(path: &str) -> ScanTarget {
-        ScanTarget { path: path.into(), content: false, user: None }
+        ScanTarget { path: path.into(), hashes_content: false, user: None }
     }
 
     #[test]
@@ -146,7 +146,7 @@ mod tests {
         assert!(second.result.same_channel(&third.result));
         assert!(!second.result.same_channel(&first.result));
         // A content scan of the same mount has its own queue, as another mount would.
-        let read = ScanTarget { content: true, ..data.clone() };
+        let read = ScanTarget { hashes_content: true, ..data.clone() };
         assert!(queues.join(&read).expect("a place").1.is_some());
 
         let next = queues.next(&data).expect("two wait");

@@ -9,7 +9,7 @@ use runyard_runtime::environment::{
 use toml::{Table, Value};
 
 use super::poetry_graph::{any_of, markers_from_graph, with_extra};
-use super::requirement_lines::{folder_of, within};
+use super::requirement_lines::{folder_of, resolve_path};
 use super::requirements::{Requirements, RequirementsReader};
 use super::snapshot_reader::{items, lookup, strings, text_of};
 
@@ -18,7 +18,7 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
     let folder = folder_of(path);
     let mut reader = RequirementsReader::new(work, folder);
     let lock = reader.files.toml(path)?;
-    let project = reader.files.toml(&within(folder, "pyproject.toml")?)?;
+    let project = reader.files.toml(&resolve_path(folder, "pyproject.toml")?)?;
     let packages: Vec<&Table> = items(lock.get("package")).filter_map(Value::as_table).collect();
     let version = lookup(&lock, &["metadata", "lock-version"]).and_then(Value::as_str);
     let roots = direct_dependencies(&project);
@@ -44,10 +44,9 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
     for (package, marker) in selected {
         let source = package.get("source").and_then(Value::as_table);
         match source.filter(|source| text_of(source, "type") == Some("directory")) {
-            Some(source) => {
-                reader.add_source(&within(folder, text_of(source, "url").unwrap_or_default())?)?
-            }
-            None => reader.found.spec.locked.push(locked_package(&lock, package, &marker)?),
+            Some(source) => reader
+                .add_source(&resolve_path(folder, text_of(source, "url").unwrap_or_default())?)?,
+            None => reader.collected.spec.locked.push(locked_package(&lock, package, &marker)?),
         }
     }
     reader.finish()

@@ -26,7 +26,7 @@ fn without_comment(line: &str) -> &str {
 }
 
 /// Returns the value of an option that occupies a whole line.
-pub(super) fn option<'l>(line: &'l str, short: &str, long: &str) -> Option<&'l str> {
+pub(super) fn option_value<'l>(line: &'l str, short: &str, long: &str) -> Option<&'l str> {
     let by_long = line.strip_prefix(long).and_then(|rest| {
         rest.starts_with(|c: char| c == '=' || c.is_whitespace()).then(|| &rest[1..])
     });
@@ -36,7 +36,7 @@ pub(super) fn option<'l>(line: &'l str, short: &str, long: &str) -> Option<&'l s
 }
 
 /// Returns the directory and extras of a requirement that is a local path, such as `./libs/x[dev]`.
-pub(super) fn local(requirement: &str, is_editable: bool) -> Option<(&str, Vec<&str>)> {
+pub(super) fn local_project(requirement: &str, is_editable: bool) -> Option<(&str, Vec<&str>)> {
     let requirement = requirement.split(';').next().unwrap_or_default().trim();
     let is_path = (is_editable || requirement.starts_with('.') || requirement.contains('/'))
         && !requirement.starts_with('-')
@@ -56,7 +56,7 @@ pub(super) fn folder_of(path: &str) -> &str {
 }
 
 /// Resolves `path` against `folder`. The result is relative to the snapshot, with `.` for its root.
-pub(super) fn within(folder: &str, path: &str) -> Result<String, String> {
+pub(super) fn resolve_path(folder: &str, path: &str) -> Result<String, String> {
     let outside_error = || format!("`{path}` is outside the code snapshot");
     if path.starts_with('/') {
         return Err(outside_error());

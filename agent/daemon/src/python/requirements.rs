@@ -13,7 +13,9 @@ use runyard_runtime::environment::{EnvironmentSpec, UvSources, requirement_name}
 use toml::{Table, Value};
 
 use super::pyproject::Project;
-use super::requirement_lines::{folder_of, local, logical_lines, option, within};
+use super::requirement_lines::{
+    folder_of, local_project, logical_lines, option_value, resolve_path,
+};
 use super::snapshot_reader::{SnapshotReader, text_of};
 use super::uv_settings::{DependencySource, UvSettings, is_outside_snapshot};
 
@@ -49,7 +51,7 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
 
 /// Parses requirements that were sent inline with the stage. Included files are read from the
 /// snapshot.
-pub(super) fn of_text(work: &Path, text: &str) -> Result<Requirements, String> {
+pub(super) fn from_text(work: &Path, text: &str) -> Result<Requirements, String> {
     let mut reader = RequirementsReader::new(work, ".");
     reader.add_lines(text, ".")?;
     reader.finish()
@@ -64,7 +66,7 @@ enum RequirementsKind {
 /// Collects requirements from the files of a snapshot.
 pub(super) struct RequirementsReader<'a> {
     pub(super) files: SnapshotReader<'a>,
-    pub(super) found: Requirements,
+    pub(super) collected: Requirements,
     /// The files and projects already read, since includes may form cycles.
     seen: BTreeSet<(RequirementsKind, String)>,
     /// The directory that project paths are relative to.
@@ -82,7 +84,7 @@ impl<'a> RequirementsReader<'a> {
     pub(super) fn new(work: &'a Path, base: &'a str) -> Self {
         Self {
             files: SnapshotReader::new(work),
-            found: Requirements::default(),
+            collected: Requirements::default(),
             seen: BTreeSet::new(),
             base,
             main_project: base,
@@ -105,9 +107,9 @@ impl<'a> RequirementsReader<'a> {
 
         let UvSources { default_index, indexes, requirements, .. } = &self.uv;
         if default_index.is_some() || !indexes.is_empty() || !requirements.is_empty() {
-            self.found.spec.uv = Some(self.uv);
+            self.collected.spec.uv = Some(self.uv);
         }
-        Ok(self.found)
+        Ok(self.collected)
     }
 
     /// Adds requirements in pip's format, whose includes are relative to `folder`.
@@ -143,17 +145,17 @@ impl<'a> RequirementsReader<'a> {
         kind: RequirementsKind,
     ) -> Result<(), String> {
         for line in logical_lines(text) {
-            let included = option(&line, "-r", "--requirement").map(|file| (file, kind));
+            let included = option_value(&line, "-r", "--requirement").map(|file| (file, kind));
             let included = included.or_else(|| {
-                option(&line, "-c", "--constraint")
+                option_value(&line, "-c", "--constraint")
                     .map(|file| (file, RequirementsKind::Constraints))
             });
             if let Some((file, kind)) = included.filter(|(file, _)| !file.contains("://")) {
-                self.add_file(&within(folder, file)?, kind)?;
+                self.add_file(&resolve_path(folder, file)?, kind)?;
                 continue;
             }
 
-            if let Some(location) = option(&line, "-f", "--find-links")
+            if let Some(location) = option_value(&line, "-f", "--find-links")
                 && !is_outside_snapshot(location)
             {
                 return Err(format!(
@@ -161,11 +163,11 @@ impl<'a> RequirementsReader<'a> {
                 ));
             }
 
-            let editable = option(&line, "-e", "--editable");
+            let editable = option_value(&line, "-e", "--editable");
             let requirement = editable.unwrap_or(&line);
-            match local(requirement, editable.is_some()) {
+            match local_project(requirement, editable.is_some()) {
                 Some((location, extras)) => {
-                    self.add_project(&within(self.base, location)?, &extras)?
+                    self.add_project(&resolve_path(self.base, location)?, &extras)?
                 }
                 // Drop `-e`: an editable checkout of a remote repository would be placed inside the
                 // environment.
@@ -177,8 +179,8 @@ impl<'a> RequirementsReader<'a> {
 
     fn push(&mut self, line: &str, kind: RequirementsKind) {
         let target = match kind {
-            RequirementsKind::Requirements => &mut self.found.spec.requirements,
-            RequirementsKind::Constraints => &mut self.found.spec.constraints,
+            RequirementsKind::Requirements => &mut self.collected.spec.requirements,
+            RequirementsKind::Constraints => &mut self.collected.spec.constraints,
         };
         target.push_str(line);
         target.push('\n');
@@ -194,17 +196,20 @@ impl<'a> RequirementsReader<'a> {
 
     /// Makes the packages of the project in `folder` importable.
     pub(super) fn add_source(&mut self, folder: &str) -> Result<(), String> {
-        let source = within(folder, "src")?;
-        let source =
-            if self.files.work.join(&source).is_dir() { source } else { within(folder, ".")? };
-        if !self.found.sources.contains(&source) {
-            self.found.sources.push(source);
+        let source = resolve_path(folder, "src")?;
+        let source = if self.files.work.join(&source).is_dir() {
+            source
+        } else {
+            resolve_path(folder, ".")?
+        };
+        if !self.collected.sources.contains(&source) {
+            self.collected.sources.push(source);
         }
         Ok(())
     }
 
     fn add_dependencies(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
-        let file = within(folder, "pyproject.toml")?;
+        let file = resolve_path(folder, "pyproject.toml")?;
         let has_file = |name: &str| self.files.work.join(folder).join(name).exists();
         if has_file("pyproject.toml") {
             let text = self.files.text(&file)?;
@@ -212,7 +217,7 @@ impl<'a> RequirementsReader<'a> {
             let requirement_files =
                 project.requirement_files().map_err(|reason| format!("`{file}`: {reason}"))?;
             for list in requirement_files {
-                self.add_file(&within(folder, list)?, RequirementsKind::Requirements)?;
+                self.add_file(&resolve_path(folder, list)?, RequirementsKind::Requirements)?;
             }
             self.add_with_sources(folder, &project, extras)?;
         } else if has_file("setup.py") || has_file("setup.cfg") {
@@ -234,7 +239,7 @@ impl<'a> RequirementsReader<'a> {
         extras: &[&str],
     ) -> Result<(), String> {
         let settings = UvSettings::read(&mut self.files, folder)?;
-        let file = within(folder, "pyproject.toml")?;
+        let file = resolve_path(folder, "pyproject.toml")?;
 
         if folder == self.main_project {
             for url in settings.add_general_indexes(&mut self.uv) {
@@ -242,11 +247,11 @@ impl<'a> RequirementsReader<'a> {
             }
         }
         if project.has_poetry_sources {
-            self.found.problems.push(format!(
+            self.collected.problems.push(format!(
                 "`{file}` has Poetry's package sources, which apply only with `python: poetry.lock`"
             ));
         }
-        self.found.spec.no_build_isolation.extend(settings.no_build_isolation.iter().cloned());
+        self.collected.spec.no_build_isolation.extend(settings.no_build_isolation.iter().cloned());
 
         let (lines, extras) = project.dependencies(extras);
         for line in lines {
@@ -271,7 +276,7 @@ impl<'a> RequirementsReader<'a> {
                 Err(reason) => Err(reason),
             };
             if let Err(reason) = added {
-                self.found.problems.push(format!(
+                self.collected.problems.push(format!(
                     "`{file}`: cannot take `{name}` from its entry in `[tool.uv.sources]`: {reason}; correct or remove the entry"
                 ));
                 self.push(line, RequirementsKind::Requirements);
@@ -312,8 +317,8 @@ impl<'a> RequirementsReader<'a> {
         let problem = format!(
             "cannot install package files from `{path}` in the code snapshot; publish them to an index"
         );
-        if !self.found.problems.contains(&problem) {
-            self.found.problems.push(problem);
+        if !self.collected.problems.contains(&problem) {
+            self.collected.problems.push(problem);
         }
     }
 
@@ -322,7 +327,7 @@ impl<'a> RequirementsReader<'a> {
     /// requirements file.
     fn check_legacy_project(&mut self, folder: &str) -> Result<(), String> {
         for name in ["setup.py", "setup.cfg"] {
-            let file = within(folder, name)?;
+            let file = resolve_path(folder, name)?;
             if self.files.has(&file) && self.files.text(&file)?.contains("install_requires") {
                 return Err(format!(
                     "`{file}` declares dependencies that cannot be read without running it; list them in \

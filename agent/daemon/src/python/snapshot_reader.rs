@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use runyard_pipeline::{PathPatterns, PatternDialect};
+
 use toml::{Table, Value};
 
-use super::requirement_lines::within;
+use super::requirement_lines::resolve_path;
 use crate::stage_files;
 
 /// Maximum total size in bytes of the files that are read for one stage.
@@ -44,8 +46,7 @@ impl<'a> SnapshotReader<'a> {
     pub(super) fn folders(&self, base: &str, glob: &str) -> Vec<String> {
         let mut matched = vec![base.to_owned()];
         for part in glob.split('/').filter(|part| !matches!(*part, "" | ".")) {
-            let Ok(pattern) = globset::Glob::new(part) else { return Vec::new() };
-            let pattern = pattern.compile_matcher();
+            let pattern = PathPatterns::lenient(PatternDialect::Plain, &[part]);
             let children = |folder: &String| -> Vec<String> {
                 let entries =
                     std::fs::read_dir(self.work.join(folder)).into_iter().flatten().flatten();
@@ -53,8 +54,8 @@ impl<'a> SnapshotReader<'a> {
                     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
                 let names = folders.filter_map(|entry| entry.file_name().into_string().ok());
                 names
-                    .filter(|name| pattern.is_match(name))
-                    .filter_map(|name| within(folder, &name).ok())
+                    .filter(|name| pattern.matches(name))
+                    .filter_map(|name| resolve_path(folder, &name).ok())
                     .collect()
             };
             matched = matched.iter().flat_map(children).collect();

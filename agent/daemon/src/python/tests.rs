@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::requirements::{of_text, read};
+use super::requirements::{from_text, read};
 use super::*;
 
 fn snapshot(files: &[(&str, &str)]) -> tempfile::TempDir {
@@ -110,7 +110,7 @@ fn unresolvable_requirements_are_rejected_with_name_and_remedy() {
 #[test]
 fn url_and_index_requirements_pass_through_unchanged() {
     let lines = "torch==2.5 ; python_version < '3.13'\npkg @ https://host/pkg.whl\n--extra-index-url https://host/simple\nhttps://host/a.tar.gz\n";
-    let found = of_text(Path::new("/nowhere"), lines).expect("read");
+    let found = from_text(Path::new("/nowhere"), lines).expect("read");
     assert_eq!(found.spec.requirements, lines);
 }
 
@@ -148,7 +148,7 @@ fn uv_sources_are_kept_for_the_selected_extras_and_pinned() {
     let plain = read(code.path(), "pyproject.toml").expect("read");
     assert_eq!((plain.spec.uv, plain.problems.len()), (None, 0), "pip can install this");
 
-    let mut found = of_text(code.path(), "-e .[gpu]").expect("read");
+    let mut found = from_text(code.path(), "-e .[gpu]").expect("read");
     let git_commits =
         [("https://host/apex@main".to_owned(), "c0ffee".to_owned())].into_iter().collect();
     apply_stage(

@@ -5,7 +5,9 @@ use std::path::Path;
 use runyard_runtime::environment::{LockedPackage, normalize_package_name, requirement_name};
 use toml::{Table, Value};
 
-use super::requirement_lines::{folder_of, local, logical_lines, option, within};
+use super::requirement_lines::{
+    folder_of, local_project, logical_lines, option_value, resolve_path,
+};
 use super::requirements::{Requirements, RequirementsReader};
 use super::snapshot_reader::{items, lookup, text_of};
 use super::uv_settings::{UvSettings, is_outside_snapshot};
@@ -21,10 +23,10 @@ pub(super) fn read(work: &Path, path: &str, exported: &str) -> Result<Requiremen
     let settings = UvSettings::read(&mut reader.files, folder)?;
 
     for line in logical_lines(exported) {
-        let editable = option(&line, "-e", "--editable");
-        if let Some((directory, _)) = local(editable.unwrap_or(&line), editable.is_some()) {
+        let editable = option_value(&line, "-e", "--editable");
+        if let Some((directory, _)) = local_project(editable.unwrap_or(&line), editable.is_some()) {
             // The lock already pins the project's dependencies.
-            reader.add_source(&within(folder, directory)?)?;
+            reader.add_source(&resolve_path(folder, directory)?)?;
             continue;
         }
 
@@ -33,10 +35,10 @@ pub(super) fn read(work: &Path, path: &str, exported: &str) -> Result<Requiremen
             reader.report_local_index(url);
         }
         let index = registry.map(|url| settings.index_at(url));
-        reader.found.spec.locked.push(LockedPackage { requirement: line, index });
+        reader.collected.spec.locked.push(LockedPackage { requirement: line, index });
     }
 
-    reader.found.spec.no_build_isolation = settings.no_build_isolation;
+    reader.collected.spec.no_build_isolation = settings.no_build_isolation;
     reader.finish()
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_runtime::environment::{PackageIndex, UvSources, normalize_package_name};
 use toml::{Table, Value};
 
-use super::requirement_lines::{folder_of, within};
+use super::requirement_lines::{folder_of, resolve_path};
 use super::snapshot_reader::{SnapshotReader, items, lookup, strings, text_of};
 
 /// The settings of uv that apply to one project.
@@ -38,8 +38,9 @@ impl UvSettings {
         let mut settings = Self::default();
         let mut current_dir = folder;
         loop {
-            let project =
-                files.optional_toml(&within(current_dir, "pyproject.toml")?)?.unwrap_or_default();
+            let project = files
+                .optional_toml(&resolve_path(current_dir, "pyproject.toml")?)?
+                .unwrap_or_default();
             let uv = lookup(&project, &["tool", "uv"]).and_then(Value::as_table);
             let workspace = uv.and_then(|uv| uv.get("workspace")?.as_table());
             if let Some(workspace) = workspace {
@@ -57,7 +58,7 @@ impl UvSettings {
             }
 
             if current_dir == folder || !settings.members.is_empty() {
-                let uv_toml = files.optional_toml(&within(current_dir, "uv.toml")?)?;
+                let uv_toml = files.optional_toml(&resolve_path(current_dir, "uv.toml")?)?;
                 uv_toml.iter().chain(uv).for_each(|table| settings.add(table, current_dir));
             }
             if workspace.is_some() || current_dir == "." {
@@ -167,9 +168,9 @@ impl UvSettings {
             [] => unchanged(),
             [entry] if !entry.contains_key("marker") && !entry.contains_key("index") => {
                 if let Some(path) = text_of(entry, "path") {
-                    let folder = within(folder, path)?;
-                    let is_project = files.has(&within(&folder, "pyproject.toml")?)
-                        || files.has(&within(&folder, "setup.py")?);
+                    let folder = resolve_path(folder, path)?;
+                    let is_project = files.has(&resolve_path(&folder, "pyproject.toml")?)
+                        || files.has(&resolve_path(&folder, "setup.py")?);
                     if !is_project {
                         return Err(format!(
                             "`{path}` is not a Python project in the code snapshot"
@@ -192,7 +193,7 @@ impl UvSettings {
     fn member(&self, files: &mut SnapshotReader<'_>, name: &str) -> Result<String, String> {
         for folder in &self.members {
             let project =
-                files.optional_toml(&within(folder, "pyproject.toml")?)?.unwrap_or_default();
+                files.optional_toml(&resolve_path(folder, "pyproject.toml")?)?.unwrap_or_default();
             let member_name = lookup(&project, &["project", "name"]).and_then(Value::as_str);
             if member_name.is_some_and(|member_name| normalize_package_name(member_name) == name) {
                 return Ok(folder.clone());

@@ -37,14 +37,14 @@ impl HostServices {
 
         // The container engine and the GPU driver are slow to respond, so probe them in the
         // background.
-        let containers = ContainerManager::begin();
+        let containers = ContainerManager::start_probe();
         let mut devices = runyard_devices::DevicesConfig::from_environment(config.node.as_str());
         devices.simulated = config.simulated_devices;
         devices.records = Some(paths.devices());
         if let Some(exe) = &config.exe {
             devices.exe.clone_from(exe);
         }
-        let devices = DeviceManager::begin(&devices)?;
+        let devices = DeviceManager::start(&devices)?;
 
         let launcher = match &config.exe {
             Some(exe) => Launcher::new(exe)?,
@@ -67,13 +67,13 @@ impl HostServices {
                 .map_err(AgentError::io("grant stage users access to", &paths.root))?;
         }
         for account in users.accounts() {
-            let path = paths.spaces();
+            let path = paths.worker_dirs();
             let failure = Isolation::probe_user(&launcher, &probe_dir, &account.user, &path)?;
             if let Some(reason) = failure {
                 return Err(AgentError::StageUser { user: account.name.clone(), reason, path });
             }
         }
-        if isolation.root && users.others.is_none() {
+        if isolation.root && users.default_user.is_none() {
             tracing::warn!(
                 "stages run as root; use --stage-user NAME to run them as a separate user"
             );
@@ -83,7 +83,7 @@ impl HostServices {
             tracing::info!(missing = isolation.missing.join("; "), "isolation");
         }
 
-        let (shims, spaces) = (paths.workers(), paths.spaces());
+        let (shims, spaces) = (paths.shim_dirs(), paths.worker_dirs());
         Ok(Self {
             processes: ProcessHost {
                 launcher,

@@ -156,7 +156,7 @@ async fn send(
         // If the inbox is full, drop the acknowledgement; the next one supersedes it.
         Ok(response) => {
             let sent_ms = response.get_ref().sent_boottime_ms;
-            ctx.inbox.try_send_input(CoreInput::Heard { sent_ms });
+            ctx.inbox.try_send_input(CoreInput::HeartbeatAcked { sent_ms });
         }
         Err(status) => tracing::debug!(%status, "heartbeat not acknowledged"),
     }

@@ -39,7 +39,7 @@ impl StaticInventory {
     }
 
     /// Builds the full inventory message for the leader.
-    pub(crate) fn wire(&self, ctx: &SessionContext) -> wire::Inventory {
+    pub(crate) fn to_message(&self, ctx: &SessionContext) -> wire::Inventory {
         let config = &ctx.config;
         let address = config.advertised_address().to_owned();
         let gateway = ctx.gateway.as_ref().map(|gateway| {
@@ -76,10 +76,10 @@ impl StaticInventory {
 
 fn describe_isolation(ctx: &SessionContext) -> String {
     let isolation = &ctx.host.isolation;
-    let mut text = format!("process: {}", isolation.promise());
+    let mut text = format!("process: {}", isolation.cleanup_guarantee());
 
     let mut missing = isolation.missing.clone();
-    if ctx.config.stage_users.others.is_none() {
+    if ctx.config.stage_users.default_user.is_none() {
         let risk = if isolation.root {
             "stages run as root and can read this agent's key and undo their isolation (use `agent \
              --stage-user NAME`)"

@@ -24,7 +24,7 @@ pub(crate) struct JoinedIdentity {
 }
 
 /// Loads the saved identity, or joins the cluster with the token to get a new one.
-pub(crate) async fn identity(
+pub(crate) async fn load_or_join(
     config: &AgentConfig,
     paths: &AgentPaths,
     persisted: &mut PersistedAgentState,
@@ -50,7 +50,7 @@ pub(crate) async fn identity(
 /// Removes the temporary join key, which is now part of the identity. If the agent exits just
 /// before this, its next start removes the key.
 fn remove_join_key(paths: &AgentPaths) {
-    let _ = fs_err::remove_file(paths.joining());
+    let _ = fs_err::remove_file(paths.join_key());
 }
 
 /// Adds the identity's CA pins to `persisted`. They are persisted with the next session.
@@ -101,7 +101,7 @@ async fn join(
 
     // Persist the key, so that the token can be reused even if the response is lost and the agent
     // crashes.
-    let key = AgentKey::kept(&paths.joining())?;
+    let key = AgentKey::load_or_generate(&paths.join_key())?;
     let request = JoinRequest {
         token_id: token.id.as_str().to_owned(),
         token_secret: token.secret.expose().to_owned(),
@@ -136,7 +136,7 @@ async fn join(
     persisted.addresses = response.addresses;
     let identity = key.with_certificate(response.certificate_der.to_vec().into(), ca)?;
     let authorities = response.authorities_der.iter().map(|der| der.to_vec().into()).collect();
-    Ok(identity.trusting(authorities)?)
+    Ok(identity.with_trusted_cas(authorities)?)
 }
 
 fn join_error(status: &Status) -> AgentError {
@@ -179,7 +179,8 @@ mod tests {
         let mut memory = PersistedAgentState::load(&dir.paths).expect("a beginning");
         let identity = identity.expect("it fits");
         record_ca_pins(&mut memory, &identity);
-        let identity = identity.trusting(vec![new.certificate().clone()]).expect("a certificate");
+        let identity =
+            identity.with_trusted_cas(vec![new.certificate().clone()]).expect("a certificate");
         record_ca_pins(&mut memory, &identity);
         let mut config = AgentConfig::new(folder.path().into(), Vec::new(), node);
         for (ca, is_known) in [(&old, true), (&new, true), (&other, false)] {

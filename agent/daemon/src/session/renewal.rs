@@ -175,7 +175,8 @@ async fn renew_once(
 
     let certificate = response.certificate_der.to_vec().into();
     let authorities = response.authorities_der.iter().map(|der| der.to_vec().into()).collect();
-    let renewed = identity.with_certificate(certificate).and_then(|new| new.trusting(authorities));
+    let renewed =
+        identity.with_certificate(certificate).and_then(|new| new.with_trusted_cas(authorities));
     let renewed = renewed.map_err(unusable)?;
 
     let (old, new) =
@@ -200,7 +201,9 @@ async fn renew_once(
         }
     }
 
-    target.show(&renewed).map_err(|error| RenewalError::Refused(error_chain(&error)))?;
+    target
+        .replace_identity(&renewed)
+        .map_err(|error| RenewalError::Refused(error_chain(&error)))?;
     ctx.client.channels.renew(target);
     tracing::info!(node = %renewed.node(), hours = hours_left(new), "certificate renewed");
     Ok(renewed)

@@ -75,7 +75,7 @@ impl RequestHandlers {
         let client = self.client.clone();
         if let Some(lookup) = request.git.take() {
             let users = &self.stage_users;
-            let user = users.of(&request.project);
+            let user = users.for_project(&request.project);
             let user = user.map(|user| (user.clone(), self.paths.home(user, users)));
             self.tasks.spawn("survey", async move {
                 git_lookup::handle(&client.channels, request.ticket, lookup, user).await;

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 /// Converts the routes of a desired set. A malformed route is logged and skipped so that it does
 /// not break the others.
-pub(crate) fn routes(routes: &[wire::Route]) -> Vec<Route> {
+pub(crate) fn parse_routes(routes: &[wire::Route]) -> Vec<Route> {
     let converted = routes.iter().filter_map(|message| match parse_route(message) {
         Ok(route) => Some(route),
         Err(error) => {
@@ -70,7 +70,7 @@ fn parse_revision(
         replicas: replicas.collect::<Result<_, String>>()?,
         ready: ReadinessProbe {
             path: message.ready_path.clone(),
-            within_ms: message.ready_within_ms,
+            timeout_ms: message.ready_within_ms,
             warm_up: message.warm_up.to_vec(),
             health_service: message.health_service.clone(),
             checked_by_agent: message.checked_by_agent,

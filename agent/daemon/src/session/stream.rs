@@ -47,9 +47,9 @@ pub(crate) struct CoordinatorSession {
     /// Notified by the heartbeat thread when the coordinator no longer knows the session.
     pub(crate) session_rejected: Arc<Notify>,
     pub(crate) target: ClusterTarget,
-    pub(crate) memory: PersistedAgentState,
+    pub(crate) persisted: PersistedAgentState,
     pub(crate) inventory: StaticInventory,
-    pub(crate) beats: watch::Sender<Option<HeartbeatConfig>>,
+    pub(crate) heartbeat_config: watch::Sender<Option<HeartbeatConfig>>,
     /// The runtime of the heartbeat thread.
     pub(crate) heartbeat_runtime: Handle,
     pub(crate) devices: watch::Receiver<Vec<v1::Device>>,
@@ -66,7 +66,7 @@ pub(crate) async fn run(mut session: CoordinatorSession) {
         let mut opened_at = None;
         let result = session.run_once(&mut opened_at).await;
         session.ctx.client.connected.send_replace(false);
-        session.beats.send_replace(None);
+        session.heartbeat_config.send_replace(None);
 
         failures = consecutive_failures(failures, opened_at.as_ref().map(Instant::elapsed));
         match result {
@@ -150,9 +150,9 @@ impl CoordinatorSession {
     fn hello(&mut self) -> Hello {
         let ctx = &self.ctx;
         // A power failure may lose the saved counter; the clock then keeps it increasing.
-        self.memory.session_counter = (self.memory.session_counter + 1).max(clock::utc_ms());
-        self.memory.addresses = self.target.addresses();
-        if let Err(error) = self.memory.save(&ctx.paths) {
+        self.persisted.session_counter = (self.persisted.session_counter + 1).max(clock::utc_ms());
+        self.persisted.addresses = self.target.addresses();
+        if let Err(error) = self.persisted.save(&ctx.paths) {
             tracing::warn!(%error, "failed to save session counter");
         }
 
@@ -161,11 +161,11 @@ impl CoordinatorSession {
             node: ctx.config.node.to_string(),
             boot_id: clock::boot_id(),
             process_nonce: self.nonce,
-            session_counter: self.memory.session_counter,
+            session_counter: self.persisted.session_counter,
             generation: applied.generation,
             index: applied.index,
-            inventory: Some(self.inventory.wire(ctx)),
-            workers: ctx.outbox.hello(),
+            inventory: Some(self.inventory.to_message(ctx)),
+            workers: ctx.outbox.reports_for_hello(),
             version: ctx.config.version.clone(),
             protocol: SESSION_PROTOCOL,
             chains: true,
@@ -173,7 +173,7 @@ impl CoordinatorSession {
             surveys: true,
             enters: true,
             upgrades: ctx.config.upgrades.is_some(),
-            authorities: self.target.trusted().iter().map(ToString::to_string).collect(),
+            authorities: self.target.trusted_pins().iter().map(ToString::to_string).collect(),
             meets: true,
             cache_scopes: true,
             pipeline_version: 2,
@@ -206,21 +206,21 @@ impl CoordinatorSession {
 
     fn welcome(&self, welcome: &wire::Welcome, channel: &Channel) {
         tracing::info!(session = welcome.session, "session opened");
-        self.target.learn(&welcome.addresses);
+        self.target.add_addresses(&welcome.addresses);
         self.save_addresses();
         self.ctx.client.connected.send_replace(true);
 
         let interval = Duration::from_millis(welcome.heartbeat_ms.clamp(100, 60_000));
         let (session, channel) = (welcome.session.clone(), channel.clone());
-        self.beats.send_replace(Some(HeartbeatConfig { session, interval, channel }));
+        self.heartbeat_config.send_replace(Some(HeartbeatConfig { session, interval, channel }));
     }
 
     /// Saves the current coordinator addresses. By the next restart, all earlier addresses may be
     /// gone.
     fn save_addresses(&self) {
         let updated =
-            PersistedAgentState { addresses: self.target.addresses(), ..self.memory.clone() };
-        if updated.addresses != self.memory.addresses
+            PersistedAgentState { addresses: self.target.addresses(), ..self.persisted.clone() };
+        if updated.addresses != self.persisted.addresses
             && let Err(error) = updated.save(&self.ctx.paths)
         {
             tracing::warn!(%error, "failed to save new coordinator addresses");
@@ -230,11 +230,11 @@ impl CoordinatorSession {
     async fn apply_desired_set(&self, mut set: wire::DesiredSet) {
         let ctx = &self.ctx;
         let routes = std::mem::take(&mut set.routes);
-        let DecodedDesiredSet { set, specs, saves } = parse_desired_set(set);
+        let DecodedDesiredSet { set, specs, save_timeouts_ms: saves } = parse_desired_set(set);
         // The core makes the same check in memory. Repeat it here so that the specs and routes of a
         // stale set are ignored too.
-        if set.at < ctx.paths.load_desired_set_version() {
-            tracing::warn!(at = ?set.at, "ignoring stale desired set");
+        if set.version < ctx.paths.load_desired_set_version() {
+            tracing::warn!(at = ?set.version, "ignoring stale desired set");
             return;
         }
 
@@ -247,7 +247,7 @@ impl CoordinatorSession {
             }
         }
         if let Some(gateway) = &ctx.gateway {
-            gateway.set_routes(routes::routes(&routes));
+            gateway.set_routes(routes::parse_routes(&routes));
         }
         ctx.inbox.send_input(CoreInput::Desired(set)).await;
     }
@@ -265,7 +265,7 @@ impl CoordinatorSession {
         loop {
             // Cancel-safe: each branch only observes.
             let (is_tick, is_gateway_due) = tokio::select! {
-                () = ctx.outbox.urgent() => (false, false),
+                () = ctx.outbox.wait_until_due() => (false, false),
                 () = gateway_changed(&mut revisions) => (false, true),
                 _ = tick.tick() => (true, true),
             };
@@ -335,8 +335,8 @@ fn health(
     let pressure = pressure.borrow_and_update().clone();
     let upgrade = upgrade.borrow_and_update().clone();
     let leaving = ctx.config.leave.is_cancelled();
-    let problem = if leaving { drain::REASON.to_owned() } else { pressure.trouble };
-    wire::NodeHealth { trouble: problem, leaving, upgrade, owners: pressure.owners }
+    let problem = if leaving { drain::REASON.to_owned() } else { pressure.reason };
+    wire::NodeHealth { trouble: problem, leaving, upgrade, owners: pressure.largest_users }
 }
 
 /// Waits until the inventory has at least one device.

@@ -35,8 +35,9 @@ impl<'a> ProcessTree<'a> {
         // A launcher may have inherited a rank, but it gives its children other values.
         let mut launchers = BTreeSet::new();
         for process in self.processes.iter().filter(|process| global_rank(process).is_some()) {
-            let differing =
-                self.ancestors(process).filter(|ancestor| ancestor.numbers != process.numbers);
+            let differing = self
+                .ancestors(process)
+                .filter(|ancestor| ancestor.numeric_variables != process.numeric_variables);
             launchers.extend(differing.map(|ancestor| ancestor.pid));
         }
 
@@ -108,7 +109,7 @@ fn global_rank(process: &StageProcess) -> Option<u32> {
 }
 
 fn variable(process: &StageProcess, name: &str) -> Option<u32> {
-    if is_library_helper(process) { None } else { process.numbers.get(name).copied() }
+    if is_library_helper(process) { None } else { process.numeric_variables.get(name).copied() }
 }
 
 fn is_library_helper(process: &StageProcess) -> bool {
@@ -132,7 +133,7 @@ mod tests {
             pid,
             parent: *parent,
             program: (*program).to_owned(),
-            numbers: numbers.iter().copied().collect(),
+            numeric_variables: numbers.iter().copied().collect(),
             ..StageProcess::default()
         });
         let all: Vec<_> = all.collect();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use runyard_agent_core::{RecoveredStep, RecoveredWorker, outcome_from_wire};
 use runyard_proto::agent as wire;
-use runyard_runtime::container::published;
+use runyard_runtime::container::published_port;
 use runyard_runtime::workspace::remove_all;
 use runyard_runtime::{WorkerDir, WorkerDirState, WorkerError};
 use runyard_support::error_chain;
@@ -19,7 +19,7 @@ use crate::state_dir::{AgentPaths, is_non_worker_dir};
 /// that never started is removed; it is prepared again if it is still wanted.
 pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>> {
     let mut recovered = Vec::new();
-    for entry in fs_err::read_dir(ctx.paths.spaces())? {
+    for entry in fs_err::read_dir(ctx.paths.worker_dirs())? {
         let path = entry?.path();
         if path.file_name().is_some_and(is_non_worker_dir) {
             continue;
@@ -27,11 +27,11 @@ pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>>
 
         // A read error is fatal: without the spec, the directory's worker is unknown, and failing
         // to start is better than overlooking a running worker.
-        let identified =
-            directory::wanted(&path)?.and_then(|desired| Some((parse_key(&desired)?, desired)));
+        let identified = directory::load_desired_spec(&path)?
+            .and_then(|desired| Some((parse_key(&desired)?, desired)));
         let Some((key, desired)) = identified.filter(|(key, _)| is_dir_of_worker(ctx, key, &path))
         else {
-            if may_be_alive(&ctx.paths.workers().join(path.file_name().unwrap_or_default())) {
+            if may_be_alive(&ctx.paths.shim_dirs().join(path.file_name().unwrap_or_default())) {
                 tracing::warn!(path = %path.display(), "keeping unrecognized worker directory; its shim may still be running");
                 continue;
             }
@@ -59,10 +59,10 @@ fn remove(folder: &Path) {
 /// Removes shim directories that have no worker directory, which are left if the agent dies just
 /// after creating one.
 fn remove_stray_shim_dirs(paths: &AgentPaths) -> std::io::Result<()> {
-    let Ok(shims) = WorkerDir::scan(&paths.workers()) else { return Ok(()) };
+    let Ok(shims) = WorkerDir::scan(&paths.shim_dirs()) else { return Ok(()) };
     for worker in shims {
         // If the check fails, assume that the directory exists.
-        if paths.spaces().join(worker.uid()).try_exists().unwrap_or(true) {
+        if paths.worker_dirs().join(worker.uid()).try_exists().unwrap_or(true) {
             continue;
         }
 
@@ -108,7 +108,7 @@ fn adopt(
     path: &Path,
     desired: wire::DesiredWorker,
 ) -> Option<RecoveredStep> {
-    let shim = open_shim_dir(&ctx.paths.workers().join(uid(&ctx.registry.agent_id, key)));
+    let shim = open_shim_dir(&ctx.paths.shim_dirs().join(uid(&ctx.registry.agent_id, key)));
     let (worker, state) = match shim
         .and_then(|shim| shim.map(|dir| Ok((dir.state()?, dir))).transpose())
     {
@@ -134,7 +134,10 @@ fn adopt(
     let port = desired.master_port;
     let job = ctx.registry.upsert_worker(key, Arc::new(desired));
     let is_running = matches!(state, WorkerDirState::Running);
-    job.set_adopted(AdoptedWorker { runs: is_running, uses: directory::load_device_usage(path) });
+    job.set_adopted(AdoptedWorker {
+        was_running: is_running,
+        device_usage: directory::load_device_usage(path),
+    });
     if let Some(worker) = &worker {
         ctx.registry.watcher.watch(worker);
     }
@@ -166,7 +169,7 @@ fn adopt(
         }
     });
     if let Some(saved_report) = &saved_report {
-        publish::note_left(&job, saved_report);
+        publish::mark_unsynced_output(&job, saved_report);
     }
 
     Some(match (state, saved_report) {
@@ -193,10 +196,10 @@ fn adopt(
 
 /// Returns the host port that a replica was assigned.
 fn port_of(spec: &runyard_runtime::WorkerSpec) -> Option<u32> {
-    if let Some(port) = published(&spec.argv) {
-        return Some(port.outside.into());
+    if let Some(port) = published_port(&spec.argv) {
+        return Some(port.host_port.into());
     }
-    let mut variables = spec.env.iter().chain(&spec.inner);
+    let mut variables = spec.env.iter().chain(&spec.container_env);
     let (_, port) = variables.find(|(name, _)| name == "PORT")?;
     port.to_str()?.parse().ok()
 }
@@ -204,6 +207,6 @@ fn port_of(spec: &runyard_runtime::WorkerSpec) -> Option<u32> {
 /// Returns whether a worker ended more than a day ago, in which case its log is no longer wanted.
 pub(crate) fn is_expired(paths: &AgentPaths, uid: &str) -> bool {
     const RETENTION: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
-    let (folder, shim) = (paths.spaces().join(uid), paths.workers().join(uid));
+    let (folder, shim) = (paths.worker_dirs().join(uid), paths.shim_dirs().join(uid));
     directory::time_since_last_write(&folder, &shim).is_some_and(|age| age >= RETENTION)
 }

@@ -58,7 +58,7 @@ pub(super) fn build<T: Send>(
     // The build writes to the environment cache, whose finished entries belong to root.
     let mut paths = shared_paths(ctx, job, None);
     paths.retain(|path| !ctx.stores.environments.folder().starts_with(path));
-    let frameworks = FrameworkCaches::of(&ctx.paths);
+    let frameworks = FrameworkCaches::new(&ctx.paths);
     paths.extend(frameworks.folder().canonicalize().ok());
 
     with_read_only_paths(&paths, work).map_err(|error| {

@@ -132,7 +132,7 @@ fn file_name(program: &str) -> &str {
 
 /// Splits a command that can run without a shell: its first word is a path, and it has no
 /// characters that are special to any shell. Returns an empty list if a shell is needed.
-pub(super) fn direct(spec: &WorkerSpec) -> Vec<OsString> {
+pub(super) fn direct_argv(spec: &WorkerSpec) -> Vec<OsString> {
     let has_ranks = spec.per_gpu || !spec.launcher.is_empty();
     if !spec.argv.is_empty() || has_ranks || !spec.shell.is_empty() {
         return Vec::new();

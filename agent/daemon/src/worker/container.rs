@@ -70,13 +70,15 @@ pub(super) fn shim_spec(
     if let Some(account) = squash_user {
         tracing::info!(worker = %job.key, user = account.name, "file server denies root access to a mount; running the container as the stage user");
         workspace
-            .give_to(&account.user)
+            .set_owner(&account.user)
             .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         add_user_variables(&mut env, &account.name);
     }
 
-    let workspace_mount =
-        BindMount { path: job.folder(&ctx.paths).join(worker_layout::SPACE), read_only: false };
+    let workspace_mount = BindMount {
+        path: job.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR),
+        read_only: false,
+    };
     let exec_env_mount = BindMount { path: exec_env_dir(&ctx.paths, job), read_only: true };
     fs_err::create_dir_all(&exec_env_mount.path)
         .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
@@ -96,10 +98,14 @@ pub(super) fn shim_spec(
     let memory_bytes = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     let is_real = |uuid: &&String| !ctx.devices.is_simulated(uuid);
     let cgroups = ctx.host.isolation.cgroups.plan(&job.uid, &limits, true);
-    let network = fixed_container_port(&spec).map_or(NetworkMode::Host, |port| NetworkMode::Own {
-        port,
-        at: SocketAddrV4::new(server_bind_address(ctx.config.advertised_address()), prepared.port),
-    });
+    let network =
+        fixed_container_port(&spec).map_or(NetworkMode::Host, |port| NetworkMode::Private {
+            port,
+            host_address: SocketAddrV4::new(
+                server_bind_address(ctx.config.advertised_address()),
+                prepared.port,
+            ),
+        });
     let work = workspace.work();
     let container = ContainerSpec {
         uid: &job.uid,
@@ -108,7 +114,7 @@ pub(super) fn shim_spec(
         argv,
         // An image's default command expects the image's working directory.
         cwd: prepared.entrypoint.as_ref().map_or(&work, |entrypoint| &entrypoint.cwd),
-        begun: &workspace.begun(),
+        start_marker: &workspace.start_marker(),
         binds,
         tmp: &workspace.tmp(),
         network,
@@ -127,7 +133,7 @@ pub(super) fn shim_spec(
     Ok(WorkerSpec {
         argv,
         env: client_environment(),
-        inner: env,
+        container_env: env,
         cwd: "/".into(),
         // The engine tracks its containers by host PIDs and mounts, so its client must not be
         // isolated.
@@ -169,7 +175,7 @@ fn add_user_variables(variables: &mut Vec<(OsString, OsString)>, name: &str) {
 /// Returns the directory through which exec sessions in the worker's container receive their
 /// environment variables.
 pub(crate) fn exec_env_dir(paths: &AgentPaths, job: &WorkerHandle) -> PathBuf {
-    job.folder(paths).join(worker_layout::EXEC_ENV)
+    job.folder(paths).join(worker_layout::EXEC_ENV_DIR)
 }
 
 /// Returns the environment for the engine's client. It contains nothing that a stage could set.
@@ -208,7 +214,7 @@ pub(super) struct ContainerExitInfo {
 /// Translates the exit status of the engine's client into the stage's. The client reports a fatal
 /// signal as 128 + N, like a shell. `exit_info` is present for a daemon-based engine, whose client may
 /// have lost the container that it waited for.
-pub(super) fn status(
+pub(super) fn stage_status(
     client_status: ExitStatus,
     has_started: bool,
     exit_info: Option<ContainerExitInfo>,
@@ -262,7 +268,7 @@ pub(crate) fn worker_container_engine(
         .map(|shim| shim.spec())
         .transpose()
         .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-    match spec.and_then(|spec| ContainerEngine::of_command(&spec.argv)) {
+    match spec.and_then(|spec| ContainerEngine::from_command(&spec.argv)) {
         Some(engine) => Ok(engine),
         None => containers.engine(),
     }
@@ -270,14 +276,14 @@ pub(crate) fn worker_container_engine(
 
 /// Returns the recorded exit information of a worker's container, or `None` if its engine has no
 /// daemon.
-pub(super) fn told(
+pub(super) fn exit_info(
     paths: &AgentPaths,
     containers: &ContainerManager,
     job: &WorkerHandle,
 ) -> Option<ContainerExitInfo> {
     let has_daemon =
         worker_container_engine(paths, containers, job).is_ok_and(|engine| engine.has_daemon());
-    let ran_out_of_memory = job.folder(paths).join(worker_layout::OOM).exists();
+    let ran_out_of_memory = job.folder(paths).join(worker_layout::OOM_MARKER).exists();
     has_daemon.then_some(ContainerExitInfo { ran_out_of_memory })
 }
 
@@ -287,7 +293,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> 
     // If the query fails, either the container is gone or the engine is down, in which case the
     // removal fails too.
     if engine.has_daemon() && engine.ran_out_of_memory(&job.uid).unwrap_or(false) {
-        let recorded = fs_err::write(job.folder(&ctx.paths).join(worker_layout::OOM), "");
+        let recorded = fs_err::write(job.folder(&ctx.paths).join(worker_layout::OOM_MARKER), "");
         if let Err(error) = recorded {
             tracing::warn!(worker = %job.key, %error, "failed to record OOM kill");
         }
@@ -297,7 +303,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> 
 
 /// Removes a worker's container, retrying until it is gone. Not needed if podman exited normally,
 /// since it then removes the container itself.
-pub(super) async fn clear(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
+pub(super) async fn remove_with_retries(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let status = job.status(&ctx.paths).ok().flatten();
     let is_clean = |status: &ExitStatus| {
         status.reason == ExitReason::Exit
@@ -346,7 +352,7 @@ mod tests {
     fn container_exit_status_reflects_its_main_process() {
         let exit = |code| ExitStatus { code: Some(code), ..ExitStatus::default() };
         let ended = |code, began| {
-            let status = status(exit(code), began, None);
+            let status = stage_status(exit(code), began, None);
             (status.code, status.signal, status.reason)
         };
         assert_eq!(ended(3, true), (Some(3), None, ExitReason::Exit));
@@ -356,9 +362,9 @@ mod tests {
         assert_eq!(ended(127, false), (Some(127), None, ExitReason::NotStarted));
         let stopped = ExitStatus { reason: ExitReason::Stopped, ..exit(143) };
         let told = Some(ContainerExitInfo::default());
-        assert_eq!(status(stopped, true, told).signal, Some(15));
-        assert_eq!(status(exit(1), true, told), exit(1));
-        let lost = status(exit(125), true, told);
+        assert_eq!(stage_status(stopped, true, told).signal, Some(15));
+        assert_eq!(stage_status(exit(1), true, told), exit(1));
+        let lost = stage_status(exit(125), true, told);
         assert!(
             lost.error.is_some_and(|error| error.contains("daemon")),
             "no failure of the stage"
@@ -374,10 +380,10 @@ mod tests {
             ..ExitStatus::default()
         };
         let seen =
-            status(client.clone(), true, Some(ContainerExitInfo { ran_out_of_memory: true }));
+            stage_status(client.clone(), true, Some(ContainerExitInfo { ran_out_of_memory: true }));
         assert!(seen.oom());
         assert_eq!((seen.signal, seen.peak_memory_bytes, seen.cpu_ms), (Some(9), 0, 0));
-        assert!(!status(client, true, Some(ContainerExitInfo::default())).oom());
+        assert!(!stage_status(client, true, Some(ContainerExitInfo::default())).oom());
     }
 
     #[test]

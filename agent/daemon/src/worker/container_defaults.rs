@@ -21,7 +21,7 @@ pub(super) fn with_defaults(
 ) -> Vec<OsString> {
     let mut lines = Vec::new();
     // Moving the cache of an image that configures or ships one would hide its models.
-    for CacheDefault { name, shipped, variables } in caches {
+    for CacheDefault { name, default_patterns: shipped, variables } in caches {
         lines.push(format!(r#"if [ -z "${name}" ] && ! exists {shipped}; then"#));
         let unless_set = |(name, value): &(String, String)| {
             format!(r#"[ -n "${name}" ] || export {name}={}"#, shell_quote(value))
@@ -56,7 +56,8 @@ mod tests {
     fn shown(home: &Path, image: &[(&str, &str)], other_gpu: &str) -> String {
         let variables = [("HF_HOME", "/it's ours"), ("HF_HUB_CACHE", "/hub")];
         let variables = variables.map(|(name, value)| (name.into(), value.into())).into();
-        let cache = CacheDefault { name: "HF_HOME", shipped: r#""$cache"/hf/*"#, variables };
+        let cache =
+            CacheDefault { name: "HF_HOME", default_patterns: r#""$cache"/hf/*"#, variables };
         let gpus = GpuNumbers {
             uuids: Vec::new(),
             other_files: vec!["/no/such/gpu".into(), other_gpu.into()],

@@ -49,7 +49,7 @@ pub(crate) struct ProcessHost {
 impl WorkerContext {
     /// Returns the account that runs the worker's host processes; `None` for the agent's own user.
     pub(super) fn stage_user(&self, job: &WorkerHandle) -> Option<&Account> {
-        self.config.stage_users.of(job.key.attempt.task.project.as_str())
+        self.config.stage_users.for_project(job.key.attempt.task.project.as_str())
     }
 
     pub(super) fn blobs(&self, job: &WorkerHandle) -> WorkerBlobs {

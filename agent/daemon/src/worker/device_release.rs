@@ -41,7 +41,10 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
     refresh(&ctx.devices).await;
     let status = job.status(&ctx.paths).ok().flatten();
     if status.as_ref().is_none_or(|status| status.code != Some(0))
-        && ctx.devices.work(&job.key).is_none_or(|(impact, _)| impact == WorkloadImpact::Untouched)
+        && ctx
+            .devices
+            .workload_impact(&job.key)
+            .is_none_or(|(impact, _)| impact == WorkloadImpact::Unaffected)
     {
         let has_failed = status.is_some_and(|status| status.reason == ExitReason::Exit);
         // The driver reports no error for a stage that failed because CUDA does not start.
@@ -111,7 +114,7 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
 /// An invisible process may be one of the worker's that is exiting. If it persists (`is_wedged`),
 /// it belongs to another user whose processes are hidden from the agent.
 fn describe_leftovers(devices: &DeviceManager, uuid: &str, is_wedged: bool) -> Option<String> {
-    let (processes, description) = devices.left_on(uuid)?;
+    let (processes, description) = devices.leftover_processes(uuid)?;
     let is_foreign = |pid: u32| match std::fs::read(format!("/proc/{pid}/environ")) {
         // An exiting process has an empty environment.
         Ok(environ) => !environ.is_empty() && !is_worker_environ(&environ),
@@ -124,12 +127,12 @@ fn describe_leftovers(devices: &DeviceManager, uuid: &str, is_wedged: bool) -> O
 
 /// Returns whether an environment belongs to a worker's process.
 fn is_worker_environ(environ: &[u8]) -> bool {
-    let mark = format!("{}=", runyard_runtime::MARK);
+    let mark = format!("{}=", runyard_runtime::WORKER_MARKER);
     environ.split(|byte| *byte == 0).any(|pair| pair.starts_with(mark.as_bytes()))
 }
 
 async fn refresh(devices: &Arc<DeviceManager>) {
     let devices = devices.clone();
     // The task fails only by panicking, which is logged.
-    let _ = blocking(move || devices.look()).await;
+    let _ = blocking(move || devices.poll_now()).await;
 }

@@ -63,8 +63,8 @@ fn current_usage(devices: &DeviceManager, job: &WorkerHandle) -> WorkerDeviceUsa
     match job.adopted() {
         // The worker ended while no agent was running, so later activity on its devices is not its
         // own.
-        Some(AdoptedWorker { runs: false, uses }) => uses,
-        _ => devices.uses(&job.key),
+        Some(AdoptedWorker { was_running: false, device_usage: uses }) => uses,
+        _ => devices.worker_usage(&job.key),
     }
 }
 
@@ -74,21 +74,21 @@ pub(super) fn to_wire(
     node: &NodeName,
     job: &WorkerHandle,
 ) -> Vec<v1::DeviceUse> {
-    let messages = current_usage(devices, job).sums().into_iter().map(|usage| v1::DeviceUse {
+    let messages = current_usage(devices, job).summaries().into_iter().map(|usage| v1::DeviceUse {
         worker: job.key.to_string(),
         node: node.to_string(),
         device: usage.uuid,
         time_ms: usage.time.0,
-        unread_ms: usage.unread.0,
+        unread_ms: usage.unsampled.0,
         utilization_ratio: usage.utilization_ratio,
         utilization_parts: usage
-            .utilization_parts
+            .utilization_buckets
             .into_iter()
             .map(|part| part.unwrap_or(f64::NAN))
             .collect(),
         memory_peak_bytes: usage.memory_peak.map(|bytes| bytes.get()),
         energy_joules: usage.energy_joules,
-        slowed_ms: usage.slowed.map(|slowed| slowed.0),
+        slowed_ms: usage.throttled.map(|slowed| slowed.0),
         share_thousandths: job.spec().gpu_share.map(|share| share.thousandths),
     });
     messages.collect()

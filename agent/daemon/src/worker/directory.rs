@@ -18,12 +18,12 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::directory_pool::write_file_hidden_from_stages;
 use super::{WorkerContext, WorkerHandle, WorkspacePool};
 use crate::fault::WorkerFailure;
-use crate::state_dir::replace;
-use crate::worker_layout::{SPACE, WORKER};
+use crate::state_dir::replace_file;
+use crate::worker_layout::{SPEC_FILE, WORKSPACE_DIR};
 
-const REPORT: &str = "report";
-const USES: &str = "uses";
-const OVER_SHARE: &str = "over-share";
+const REPORT_FILE: &str = "report";
+const DEVICE_USAGE_FILE: &str = "uses";
+const OVER_SHARE_FILE: &str = "over-share";
 
 /// Takes a pooled directory for the worker. Also returns the fingerprint that later shows whether
 /// the workspace was modified. Returns `None` if the pool has none or `folder` already exists.
@@ -39,7 +39,7 @@ pub(super) fn take_pooled_directory(
 
 /// Creates the worker's directory, first removing any left by an earlier preparation that never
 /// started.
-pub(super) fn make(folder: &Path, desired: &DesiredWorker) -> Result<Workspace, WorkerFailure> {
+pub(super) fn create(folder: &Path, desired: &DesiredWorker) -> Result<Workspace, WorkerFailure> {
     let create_error = |error: std::io::Error| {
         WorkerFailure::error(format!("failed to create the worker directory: {error}"))
     };
@@ -53,15 +53,16 @@ pub(super) fn make(folder: &Path, desired: &DesiredWorker) -> Result<Workspace, 
 
     // No fsync: a worker that never ran is prepared again, and a worker that ran is never
     // restarted.
-    write_file_hidden_from_stages(&folder.join(WORKER), &desired.encode_to_vec())
+    write_file_hidden_from_stages(&folder.join(SPEC_FILE), &desired.encode_to_vec())
         .map_err(create_error)?;
-    Workspace::create(&folder.join(SPACE)).map_err(|error| WorkerFailure::with_cause_chain(&error))
+    Workspace::create(&folder.join(WORKSPACE_DIR))
+        .map_err(|error| WorkerFailure::with_cause_chain(&error))
 }
 
 /// Reads the desired spec from a worker's directory. Returns `None` if it is not a worker's
 /// directory.
-pub(super) fn wanted(folder: &Path) -> std::io::Result<Option<DesiredWorker>> {
-    match fs::read(folder.join(WORKER)) {
+pub(super) fn load_desired_spec(folder: &Path) -> std::io::Result<Option<DesiredWorker>> {
+    match fs::read(folder.join(SPEC_FILE)) {
         Ok(bytes) => Ok(DesiredWorker::decode(bytes.as_slice()).ok()),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok(None)
@@ -72,33 +73,33 @@ pub(super) fn wanted(folder: &Path) -> std::io::Result<Option<DesiredWorker>> {
 
 /// Saves a result before it is reported.
 pub(super) fn save_report(folder: &Path, report: &WorkerReport) -> std::io::Result<()> {
-    replace(&folder.join(REPORT), &report.encode_to_vec())
+    replace_file(&folder.join(REPORT_FILE), &report.encode_to_vec())
 }
 
 /// Loads the saved result, if any.
 pub(super) fn load_report(folder: &Path) -> Option<WorkerReport> {
-    WorkerReport::decode(fs::read(folder.join(REPORT)).ok()?.as_slice()).ok()
+    WorkerReport::decode(fs::read(folder.join(REPORT_FILE)).ok()?.as_slice()).ok()
 }
 
 /// Saves a worker's device usage so far.
 pub(super) fn save_device_usage(folder: &Path, usage: &WorkerDeviceUsage) -> std::io::Result<()> {
-    replace(&folder.join(USES), &serde_json::to_vec(usage)?)
+    replace_file(&folder.join(DEVICE_USAGE_FILE), &serde_json::to_vec(usage)?)
 }
 
 /// Loads the saved device usage. Returns empty usage if there is none.
 pub(super) fn load_device_usage(folder: &Path) -> WorkerDeviceUsage {
-    let saved = fs::read(folder.join(USES)).ok();
+    let saved = fs::read(folder.join(DEVICE_USAGE_FILE)).ok();
     saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
 /// Saves the reason for stopping a worker that exceeded its share of GPU memory.
 pub(super) fn save_over_share(folder: &Path, reason: &str) -> std::io::Result<()> {
-    replace(&folder.join(OVER_SHARE), reason.as_bytes())
+    replace_file(&folder.join(OVER_SHARE_FILE), reason.as_bytes())
 }
 
 /// Loads the reason that [`save_over_share`] saved, if any.
 pub(super) fn load_over_share(folder: &Path) -> Option<String> {
-    fs::read_to_string(folder.join(OVER_SHARE)).ok()
+    fs::read_to_string(folder.join(OVER_SHARE_FILE)).ok()
 }
 
 /// Returns the time since the last write to the worker's `folder` or its `shim` directory. That
@@ -106,7 +107,7 @@ pub(super) fn load_over_share(folder: &Path) -> Option<String> {
 pub(super) fn time_since_last_write(folder: &Path, shim: &Path) -> Option<Duration> {
     let spool = shim.join("spool");
     let segments = std::fs::read_dir(&spool).into_iter().flatten().flatten();
-    let paths = [folder.join(REPORT), folder.join(WORKER), shim.join("status"), spool];
+    let paths = [folder.join(REPORT_FILE), folder.join(SPEC_FILE), shim.join("status"), spool];
     let candidates = paths.into_iter().chain(segments.map(|segment| segment.path()));
     candidates.filter_map(|path| fs::metadata(path).ok()?.modified().ok()).max()?.elapsed().ok()
 }
@@ -152,7 +153,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     let is_reusable = ctx.host.isolation.pid_namespace && is_process && is_trusted;
 
     let release_shim_dir = |shim: WorkerDir| {
-        if is_reusable { ctx.host.shim_pool.take_back(&shim) } else { shim.remove() }
+        if is_reusable { ctx.host.shim_pool.recycle(&shim) } else { shim.remove() }
     };
     match shim.and_then(|shim| shim.map(release_shim_dir).transpose()) {
         Ok(_) => {}
@@ -174,7 +175,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     let is_pooled = match job.take_workspace_fingerprint() {
         Some(fingerprint) if is_reusable => ctx.host.workspace_pool.take_back(&folder, fingerprint),
         Some(_) => {
-            ctx.host.workspace_pool.lost();
+            ctx.host.workspace_pool.record_removal();
             false
         }
         None => false,
@@ -201,7 +202,7 @@ mod tests {
     fn worker_directory_age_is_measured_from_last_write() {
         let dir = tempfile::tempdir().expect("a folder");
         let (folder, shim) = (dir.path().join("space"), dir.path().join("shim"));
-        let paths = [folder.join(WORKER), shim.join("spool/0.seg"), shim.join("status")];
+        let paths = [folder.join(SPEC_FILE), shim.join("spool/0.seg"), shim.join("status")];
         for path in &paths {
             fs::create_dir_all(path.parent().expect("a parent")).expect("made");
             fs::write(path, "").expect("written");

@@ -16,7 +16,7 @@ use fs_err::os::unix::fs::OpenOptionsExt as _;
 use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint};
 
 use crate::state_dir::is_non_worker_dir;
-use crate::worker_layout::{SPACE, WORKER};
+use crate::worker_layout::{SPEC_FILE, WORKSPACE_DIR};
 
 /// Number of directories created at startup.
 const SPARES_MIN: usize = 16;
@@ -29,7 +29,7 @@ pub(crate) struct WorkspacePool {
     root: PathBuf,
     /// Never reuse a directory. Set when stages run as separate users, so that one user's directory
     /// is not given to another.
-    once: bool,
+    never_reuses: bool,
     state: Mutex<WorkspacePoolState>,
 }
 
@@ -37,16 +37,16 @@ pub(crate) struct WorkspacePool {
 struct WorkspacePoolState {
     free: Vec<PooledWorkspace>,
     /// Number of pool directories, including those in use by workers.
-    made: usize,
+    count: usize,
     /// Target number of directories. Grows whenever none is available.
-    wanted: usize,
-    named: u64,
+    target_count: usize,
+    name_counter: u64,
 }
 
 #[derive(Debug)]
 struct PooledWorkspace {
     path: PathBuf,
-    marks: WorkspaceFingerprint,
+    fingerprint: WorkspaceFingerprint,
 }
 
 impl WorkspacePool {
@@ -60,8 +60,9 @@ impl WorkspacePool {
             }
         }
 
-        let state = WorkspacePoolState { wanted: SPARES_MIN, ..WorkspacePoolState::default() };
-        let pool = Self { root: root.to_path_buf(), once: never_reuses, state: Mutex::new(state) };
+        let state =
+            WorkspacePoolState { target_count: SPARES_MIN, ..WorkspacePoolState::default() };
+        let pool = Self { root: root.to_path_buf(), never_reuses, state: Mutex::new(state) };
         pool.fill();
         Ok(pool)
     }
@@ -76,22 +77,23 @@ impl WorkspacePool {
         let spare = {
             let mut state = self.lock();
             let now = SystemTime::now();
-            let stable = state.free.iter().position(|spare| spare.marks.has_stable_timestamps(now));
+            let stable =
+                state.free.iter().position(|spare| spare.fingerprint.has_stable_timestamps(now));
             let Some(index) = stable else {
-                state.wanted = (state.wanted + 1).min(SPARES_MAX);
+                state.target_count = (state.target_count + 1).min(SPARES_MAX);
                 return None;
             };
             state.free.remove(index)
         };
 
         // The file is already empty. Truncating it again would make ext4 flush it to disk on close.
-        let file = fs::OpenOptions::new().write(true).open(spare.path.join(WORKER));
+        let file = fs::OpenOptions::new().write(true).open(spare.path.join(SPEC_FILE));
         let filled = file.and_then(|mut file| file.write_all(encoded_spec));
         match filled.and_then(|()| fs::rename(&spare.path, folder)) {
-            Ok(()) => Some((Workspace::open(&folder.join(SPACE)), spare.marks)),
+            Ok(()) => Some((Workspace::open(&folder.join(WORKSPACE_DIR)), spare.fingerprint)),
             Err(_) => {
                 let _ = fs::remove_dir_all(&spare.path);
-                self.lost();
+                self.record_removal();
                 None
             }
         }
@@ -103,29 +105,32 @@ impl WorkspacePool {
     pub(super) fn take_back(&self, folder: &Path, fingerprint: WorkspaceFingerprint) -> bool {
         let is_pooled = self.return_to_pool(folder, fingerprint);
         if !is_pooled {
-            self.lost();
+            self.record_removal();
         }
         is_pooled
     }
 
     /// Records that a directory has left the pool for good.
-    pub(super) fn lost(&self) {
-        self.lock().made -= 1;
+    pub(super) fn record_removal(&self) {
+        self.lock().count -= 1;
     }
 
     fn return_to_pool(&self, folder: &Path, fingerprint: WorkspaceFingerprint) -> bool {
-        let is_unchanged = Workspace::open(&folder.join(SPACE))
-            .marks()
+        let is_unchanged = Workspace::open(&folder.join(WORKSPACE_DIR))
+            .fingerprint()
             .is_ok_and(|current| current == fingerprint);
         // With `never_reuses`: another stage of the same user may still have one of its subdirectories
         // open.
-        if self.once || !is_unchanged || !has_only_spec_and_workspace(folder).unwrap_or(false) {
+        if self.never_reuses
+            || !is_unchanged
+            || !has_only_spec_and_workspace(folder).unwrap_or(false)
+        {
             return false;
         }
 
         // Erase the spec now rather than at the next use, since it contains the worker's
         // environment.
-        if fs::write(folder.join(WORKER), b"").is_err() {
+        if fs::write(folder.join(SPEC_FILE), b"").is_err() {
             return false;
         }
 
@@ -133,7 +138,7 @@ impl WorkspacePool {
         if fs::rename(folder, &path).is_err() {
             return false;
         }
-        self.lock().free.push(PooledWorkspace { path, marks: fingerprint });
+        self.lock().free.push(PooledWorkspace { path, fingerprint });
         true
     }
 
@@ -143,19 +148,17 @@ impl WorkspacePool {
         loop {
             let path = {
                 let mut state = self.lock();
-                if state.made >= state.wanted {
+                if state.count >= state.target_count {
                     return;
                 }
-                state.made += 1;
+                state.count += 1;
                 self.next_path(&mut state)
             };
             match create_spare(&path) {
-                Ok(fingerprint) => {
-                    self.lock().free.push(PooledWorkspace { path, marks: fingerprint })
-                }
+                Ok(fingerprint) => self.lock().free.push(PooledWorkspace { path, fingerprint }),
                 Err(_) => {
                     let _ = fs::remove_dir_all(&path);
-                    self.lost();
+                    self.record_removal();
                     return;
                 }
             }
@@ -164,8 +167,8 @@ impl WorkspacePool {
 
     /// Returns a new directory name that no stage can guess.
     fn next_path(&self, state: &mut WorkspacePoolState) -> PathBuf {
-        state.named += 1;
-        self.root.join(format!(".spare-{}-{:032x}", state.named, rand::random::<u128>()))
+        state.name_counter += 1;
+        self.root.join(format!(".spare-{}-{:032x}", state.name_counter, rand::random::<u128>()))
     }
 
     fn lock(&self) -> MutexGuard<'_, WorkspacePoolState> {
@@ -176,8 +179,8 @@ impl WorkspacePool {
 
 fn create_spare(path: &Path) -> io::Result<WorkspaceFingerprint> {
     fs::create_dir(path)?;
-    write_file_hidden_from_stages(&path.join(WORKER), b"")?;
-    Workspace::create(&path.join(SPACE)).map_err(io::Error::other)?.marks()
+    write_file_hidden_from_stages(&path.join(SPEC_FILE), b"")?;
+    Workspace::create(&path.join(WORKSPACE_DIR)).map_err(io::Error::other)?.fingerprint()
 }
 
 /// Writes a file that stages cannot read, since it reveals another stage's command and environment.
@@ -194,8 +197,8 @@ fn has_only_spec_and_workspace(folder: &Path) -> io::Result<bool> {
         let entry = entry?;
         let name = entry.file_name();
         let expected = match name.to_str() {
-            Some(WORKER) => entry.file_type()?.is_file(),
-            Some(SPACE) => entry.file_type()?.is_dir(),
+            Some(SPEC_FILE) => entry.file_type()?.is_file(),
+            Some(WORKSPACE_DIR) => entry.file_type()?.is_dir(),
             _ => false,
         };
         if !expected {
@@ -232,17 +235,17 @@ mod tests {
         let (spares, one) = (settled(dir.path()), dir.path().join("one"));
         assert_eq!(names(dir.path()).len(), SPARES_MIN);
         let (_, marks) = spares.take(&one, b"what was wanted of the first").expect("a spare");
-        assert_eq!(names(&one), [SPACE, WORKER]);
+        assert_eq!(names(&one), [WORKSPACE_DIR, SPEC_FILE]);
         assert!(spares.take_back(&one, marks.clone()));
         assert_eq!(names(dir.path()).len(), SPARES_MIN);
         for spare in names(dir.path()) {
-            let told = fs::read(dir.path().join(spare).join(WORKER)).expect("read");
+            let told = fs::read(dir.path().join(spare).join(SPEC_FILE)).expect("read");
             assert_eq!(told, b"", "what was wanted of a worker stays on the disk");
         }
         let two = dir.path().join("two");
         let kept = (0..SPARES_MIN).find_map(|number| {
             let (space, found) = spares.take(&two, b"second").expect("a spare");
-            assert_eq!(fs::read(two.join(WORKER)).expect("read"), b"second");
+            assert_eq!(fs::read(two.join(SPEC_FILE)).expect("read"), b"second");
             assert_eq!(names(&space.work()), [""; 0]);
             let same = found == marks;
             fs::rename(&two, dir.path().join(format!("used-{number}"))).expect("renamed");
@@ -259,8 +262,8 @@ mod tests {
             ("metrics", |f| fs::write(f.join("space/run/metrics.jsonl"), "{}")),
             ("a result", |f| fs::write(f.join("report"), "")),
             ("a link for the spec", |f| {
-                fs::remove_file(f.join(WORKER))?;
-                fs::os::unix::fs::symlink("/etc/passwd", f.join(WORKER))
+                fs::remove_file(f.join(SPEC_FILE))?;
+                fs::os::unix::fs::symlink("/etc/passwd", f.join(SPEC_FILE))
             }),
             ("a file in /tmp that is gone again", |f| {
                 fs::write(f.join("space/tmp/x"), "")?;

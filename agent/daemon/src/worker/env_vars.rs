@@ -10,7 +10,7 @@ use runyard_runtime::workspace::{GangEnv, StageEnv, Workspace, host_environment}
 
 use super::cache_scope::is_scoped;
 use super::prepared::PreparedWorker;
-use super::ranks::processes;
+use super::ranks::process_count;
 use crate::fault::WorkerFailure;
 use crate::host;
 
@@ -86,7 +86,7 @@ pub(super) fn variables(
         venv: prepared.venv.as_deref(),
         gang: Some(gang(spec, prepared, node)),
         fencing_token: Some(spec.fencing_token).filter(|token| *token > 0),
-        own: stage_env,
+        declared: stage_env,
         host: &host_env,
         private_tmp: node.private_tmp,
         checkpoint: spec.checkpoints.as_ref().map(|rule| workspace.work().join(&rule.path)),
@@ -189,7 +189,7 @@ fn gang(spec: &WorkerSpec, prepared: &PreparedWorker, node: &NodeEnvContext<'_>)
         nodes: spec.nnodes.max(1),
         master_addr: if is_single_node { "127.0.0.1".into() } else { node.master_addr.to_owned() },
         master_port: if is_single_node { prepared.port } else { node.master_port },
-        processes_per_node: processes(spec),
+        processes_per_node: process_count(spec),
         interface: if is_single_node { None } else { host::interface_with_address(node.own_addr) },
         // The launcher sets it for each process.
         local_rank: None,

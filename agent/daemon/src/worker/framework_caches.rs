@@ -39,11 +39,11 @@ pub(crate) struct FrameworkCaches {
 pub(crate) struct FrameworkCache {
     /// `PROJECT` for the agent's own user, or else `PROJECT@USER`.
     pub(crate) name: String,
-    pub(crate) used: SystemTime,
+    pub(crate) last_used: SystemTime,
 }
 
 impl FrameworkCaches {
-    pub(crate) fn of(paths: &AgentPaths) -> Self {
+    pub(crate) fn new(paths: &AgentPaths) -> Self {
         Self { dir: paths.cache().join("frameworks") }
     }
 
@@ -81,11 +81,11 @@ impl FrameworkCaches {
     pub(crate) fn list(&self) -> Vec<FrameworkCache> {
         let describe = |entry: std::fs::DirEntry| {
             let name = entry.file_name().into_string().ok()?;
-            Some(FrameworkCache { name, used: entry.metadata().ok()?.modified().ok()? })
+            Some(FrameworkCache { name, last_used: entry.metadata().ok()?.modified().ok()? })
         };
         let entries = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let mut caches: Vec<_> = entries.filter_map(describe).collect();
-        caches.sort_by_key(|entry| entry.used);
+        caches.sort_by_key(|entry| entry.last_used);
         caches
     }
 

@@ -30,7 +30,7 @@ pub(super) fn provide(
         .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     let pem: String = identity.authorities().iter().map(certificate_to_pem).collect();
 
-    let file = job.folder(paths).join(worker_layout::SPACE).join("gateway-ca.pem");
+    let file = job.folder(paths).join(worker_layout::WORKSPACE_DIR).join("gateway-ca.pem");
     fs_err::write(&file, pem)
         .and_then(|()| fs_err::set_permissions(&file, Permissions::from_mode(0o644)))
         .map_err(|error| WorkerFailure::with_cause_chain(&error))?;

@@ -44,7 +44,7 @@ impl ShareState {
         self.was_unchecked |= self.is_unchecked();
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_over_limit(&self) -> bool {
         self.over_samples >= OVER_SAMPLES
     }
 
@@ -138,7 +138,7 @@ mod tests {
         let after = |samples: &[Option<u64>], limit| {
             let mut state = ShareState::default();
             samples.iter().for_each(|used| state.add(*used, limit));
-            (state.is_over(), state.was_unchecked)
+            (state.is_over_limit(), state.was_unchecked)
         };
         assert_eq!(after(&[Some(41), Some(40), Some(41)], 40), (false, false));
         assert_eq!(after(&[Some(41), None, Some(41)], 40), (true, false));

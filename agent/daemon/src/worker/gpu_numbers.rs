@@ -36,7 +36,7 @@ pub(super) fn gpu_numbers(
     }
 
     let whole_gpu = |uuid: &String| {
-        inventory.iter().find(|gpu| gpu.uuid == *uuid && !gpu.simulated && gpu.slice_of.is_none())
+        inventory.iter().find(|gpu| gpu.uuid == *uuid && !gpu.simulated && gpu.mig_parent.is_none())
     };
     let mut assigned = spec.devices.iter().map(whole_gpu).collect::<Option<Vec<_>>>()?;
     assigned.sort_by_key(|gpu| gpu.index);
@@ -96,7 +96,7 @@ mod tests {
         assert_eq!(numbers(|spec, _| spec.pipeline_version = 1), None);
         assert_eq!(numbers(|spec, _| spec.devices.clear()), None);
         assert_eq!(numbers(|spec, _| spec.devices.push("GPU-gone".into())), None);
-        assert_eq!(numbers(|_, gpus| gpus[0].slice_of = Some("GPU-9".into())), None);
+        assert_eq!(numbers(|_, gpus| gpus[0].mig_parent = Some("GPU-9".into())), None);
         assert_eq!(numbers(|_, gpus| gpus[0].simulated = true), None);
         assert_eq!(numbers(|_, gpus| gpus[1].files.clear()), None);
     }

@@ -77,9 +77,9 @@ struct WorkerHandleState {
 #[derive(Debug, Clone)]
 pub(crate) struct AdoptedWorker {
     /// Whether the worker was running when it was adopted.
-    pub(crate) runs: bool,
+    pub(crate) was_running: bool,
     /// The worker's device usage up to its adoption.
-    pub(crate) uses: WorkerDeviceUsage,
+    pub(crate) device_usage: WorkerDeviceUsage,
 }
 
 /// The durability of the output that a finished worker left only on the local disk.
@@ -147,7 +147,7 @@ impl WorkerHandle {
         f(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(crate) fn wanted(&self) -> Arc<wire::DesiredWorker> {
+    pub(crate) fn desired(&self) -> Arc<wire::DesiredWorker> {
         self.with_state(|state| state.desired.clone())
     }
 
@@ -166,7 +166,7 @@ impl WorkerHandle {
 
     /// Returns the worker's spec.
     pub(crate) fn spec(&self) -> SharedWorkerSpec {
-        SharedWorkerSpec(self.wanted())
+        SharedWorkerSpec(self.desired())
     }
 
     /// Sets the lease deadline, on the boot-time clock.
@@ -224,7 +224,7 @@ impl WorkerHandle {
         self.with_state(|state| state.lost = Some(reason));
     }
 
-    pub(crate) fn lost(&self) -> Option<String> {
+    pub(crate) fn lost_reason(&self) -> Option<String> {
         self.with_state(|state| state.lost.clone())
     }
 
@@ -246,7 +246,7 @@ impl WorkerHandle {
 
     /// Returns the path of the shim's directory.
     pub(crate) fn shim_path(&self, paths: &AgentPaths) -> PathBuf {
-        paths.workers().join(&self.uid)
+        paths.shim_dirs().join(&self.uid)
     }
 
     /// Opens the shim's directory. Returns `None` only if it certainly does not exist. After a
@@ -294,7 +294,7 @@ impl WorkerHandle {
 
     /// Decides how to handle the worker's final status, which must not be reported before its
     /// output is durable.
-    pub(crate) fn end(&self, status: WorkerStatus) -> CompletionAction {
+    pub(crate) fn completion_action(&self, status: WorkerStatus) -> CompletionAction {
         self.with_state(|state| match &mut state.durability {
             OutputDurability::Safe => CompletionAction::Report(status),
             OutputDurability::Syncing(latest) => {
@@ -318,7 +318,7 @@ impl WorkerHandle {
 
     /// Returns the path of the agent's directory for this worker.
     pub(crate) fn folder(&self, paths: &AgentPaths) -> PathBuf {
-        paths.spaces().join(&self.uid)
+        paths.worker_dirs().join(&self.uid)
     }
 
     pub(crate) fn workspace(&self, paths: &AgentPaths) -> Workspace {
@@ -344,7 +344,7 @@ impl CheckpointedWorker for WorkerHandle {
     }
 
     fn is_shim_lost(&self) -> bool {
-        self.lost().is_some()
+        self.lost_reason().is_some()
     }
 
     fn finished(&self) -> watch::Receiver<bool> {

@@ -75,7 +75,7 @@ pub(super) async fn place(
     workspace: &Workspace,
 ) -> Result<PlacedInputs, WorkerFailure> {
     let mut placed = PlacedInputs::default();
-    let root = job.folder(&ctx.paths).join(worker_layout::SPACE);
+    let root = job.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
     // Place outer inputs first, so that an inner one is checked against their symlinks.
     let mut inputs: Vec<_> = spec.inputs.iter().zip(planned).collect();
     inputs.sort_by_key(|(_, plan)| plan.path.as_ref().map(|path| path.names().count()));
@@ -193,9 +193,9 @@ async fn mount(
         let check = || check_mount(&name, &host_path, &allowed);
         // A file server may deny root but allow the stage user.
         let canonical = match &user {
-            Some(user) => {
-                user.reading(check).map_err(|error| WorkerFailure::error(error.to_string()))??
-            }
+            Some(user) => user
+                .with_fs_identity(check)
+                .map_err(|error| WorkerFailure::error(error.to_string()))??,
             None => check()?,
         };
         let Some(link) = link else { return Ok((canonical.clone(), canonical)) };

@@ -11,7 +11,7 @@ use runyard_proto::agent::WorkerSpec;
 use runyard_runtime::LAUNCHER_MARK;
 use runyard_runtime::workspace::Workspace;
 
-use super::ranks::{default_threads, processes};
+use super::ranks::{default_threads, process_count};
 use super::shell_words::shell_script;
 
 const MODULES: [(&str, &str); 6] = [
@@ -47,7 +47,7 @@ pub(super) fn wrap(
     rank_argv: Vec<OsString>,
 ) -> Vec<OsString> {
     // Accelerate would give even a single rank only one thread.
-    let sets_threads = processes(spec) > 1 || spec.launcher == "accelerate";
+    let sets_threads = process_count(spec) > 1 || spec.launcher == "accelerate";
     let threads = if sets_threads { default_threads(spec) } else { String::new() };
     let script = format!("{threads}\nexport {LAUNCHER_MARK}{RUN_PROGRAM}");
     let arguments: [OsString; 3] =

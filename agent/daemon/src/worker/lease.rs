@@ -30,7 +30,7 @@ pub(crate) async fn renew_lease(paths: &AgentPaths, job: &Arc<WorkerHandle>) {
             }
         };
 
-        let renew = move || match shim.deadline(deadline_ms) {
+        let renew = move || match shim.set_deadline(deadline_ms) {
             // The shim has exited; the supervising task reports that.
             Err(_) if !shim.is_alive().unwrap_or(true) => Ok(()),
             result => result.map_err(|error| WorkerFailure::with_cause_chain(&error)),

@@ -59,7 +59,7 @@ pub(super) struct CacheDefault {
     /// The library's main cache variable.
     pub(super) name: &'static str,
     /// Shell patterns for the files in the library's default location. `$cache` is `~/.cache`.
-    pub(super) shipped: &'static str,
+    pub(super) default_patterns: &'static str,
     pub(super) variables: Vec<(String, String)>,
 }
 
@@ -122,7 +122,7 @@ pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> Librar
         let variables: Vec<_> =
             caches.iter().filter(|(variable, _)| is_for_library(variable)).cloned().collect();
         if !variables.is_empty() {
-            setup.image_defaults.push(CacheDefault { name, shipped, variables });
+            setup.image_defaults.push(CacheDefault { name, default_patterns: shipped, variables });
         }
     }
     setup
@@ -193,7 +193,7 @@ fn prepare_directory(path: &Path, host: &LibraryHost<'_>) -> bool {
             && faccessat(AT_FDCWD, path, needed | AccessFlags::X_OK, AtFlags::AT_EACCESS).is_ok()
     };
     match host.stage_user {
-        Some(user) => user.reading(prepare).unwrap_or(false),
+        Some(user) => user.with_fs_identity(prepare).unwrap_or(false),
         None => prepare(),
     }
 }

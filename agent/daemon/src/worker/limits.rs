@@ -35,10 +35,10 @@ pub(super) fn rlimits() -> Vec<(i32, u64, u64)> {
 pub(super) fn cgroup_limits(isolation: &Isolation, spec: &wire::WorkerSpec) -> CgroupLimits {
     let cgroups = &isolation.cgroups;
     let requested = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
-    let memory_bytes = Some(requested).filter(|bytes| *bytes > 0 && cgroups.limits("memory"));
-    let can_limit_pids = cgroups.limits("pids") || namespace_limits_pids(isolation, PIDS_MAX);
+    let memory_bytes = Some(requested).filter(|bytes| *bytes > 0 && cgroups.can_limit("memory"));
+    let can_limit_pids = cgroups.can_limit("pids") || namespace_limits_pids(isolation, PIDS_MAX);
     let pids = can_limit_pids.then_some(PIDS_MAX);
-    let cpu_milli = cgroups.limits("cpu").then(|| cpu_share_milli(spec));
+    let cpu_milli = cgroups.can_limit("cpu").then(|| cpu_share_milli(spec));
     CgroupLimits { memory_bytes, pids, cpu_milli }
 }
 

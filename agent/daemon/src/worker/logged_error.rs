@@ -27,7 +27,7 @@ const CRASH_SIGNALS: [i32; 3] = [7, 9, 11];
 
 /// Returns whether the stage may have more than one rank.
 pub(super) fn is_distributed(spec: &WorkerSpec) -> bool {
-    spec.serve.is_none() && (spec.nnodes > 1 || ranks::processes(spec) > 1)
+    spec.serve.is_none() && (spec.nnodes > 1 || ranks::process_count(spec) > 1)
 }
 
 /// Adds the logged error to the report of a worker that did not succeed.

@@ -10,7 +10,7 @@ use crate::checkpoints::SaveReason;
 use crate::fault::WorkerFailure;
 
 /// Converts an exit status to its protocol message.
-pub(super) fn exit(status: &ExitStatus) -> Exit {
+pub(super) fn exit_to_wire(status: &ExitStatus) -> Exit {
     Exit {
         code: status.code,
         signal: status.signal,
@@ -24,7 +24,7 @@ pub(super) fn exit(status: &ExitStatus) -> Exit {
 
 /// Returns a warning for the user if the stage ran without read-only protection of its mounts.
 /// Usually empty.
-pub(super) fn warning(status: &ExitStatus, spec: &WorkerSpec) -> String {
+pub(super) fn writable_mounts_warning(status: &ExitStatus, spec: &WorkerSpec) -> String {
     let mounts: Vec<String> = spec
         .inputs
         .iter()
@@ -99,7 +99,7 @@ pub(super) fn adjust_for_device_errors(
         },
         (
             Outcome::Ended { cause: Cause::Failure, reason },
-            Some((WorkloadImpact::Own, description)),
+            Some((WorkloadImpact::CausedByWorkload, description)),
         ) => {
             let reason =
                 format!("{reason}; {description}, which is usually caused by the application");
@@ -118,11 +118,11 @@ pub(super) fn adjust_for_save_request(
     spec: &WorkerSpec,
 ) -> Outcome {
     match (save_reason, outcome) {
-        (Some(SaveReason::ForItsPlace), _) => Outcome::Ended {
+        (Some(SaveReason::Preemption), _) => Outcome::Ended {
             cause: Cause::Cancelled,
             reason: "asked to save a checkpoint and exit".into(),
         },
-        (Some(SaveReason::ByItsLimit), Outcome::Ended { cause: Cause::Failure, reason }) => {
+        (Some(SaveReason::TimeLimit), Outcome::Ended { cause: Cause::Failure, reason }) => {
             let limit = format_duration(spec.timeout_ms);
             let reason = format!(
                 "asked to save a checkpoint and exit before the timeout of {limit} ({reason})"
@@ -324,7 +324,7 @@ mod tests {
             (Cause::Error, "GPU 0: XID (the stage ended with: exit status 1)")
         );
         assert_eq!(said(failed(), WorkloadImpact::Stopped).0, Cause::Error);
-        let (cause, reason) = said(failed(), WorkloadImpact::Own);
+        let (cause, reason) = said(failed(), WorkloadImpact::CausedByWorkload);
         assert_eq!(cause, Cause::Failure);
         assert!(reason.starts_with("exit status 1; GPU 0: XID"), "{reason}");
         let stopped = Outcome::Ended { cause: Cause::Cancelled, reason: "asked to".into() };
@@ -356,7 +356,10 @@ mod tests {
         };
         let spec = WorkerSpec { inputs: vec![mount("rows")], ..WorkerSpec::default() };
         let said = |words: &str, spec: &WorkerSpec| {
-            warning(&ExitStatus { isolation: words.into(), ..ExitStatus::default() }, spec)
+            writable_mounts_warning(
+                &ExitStatus { isolation: words.into(), ..ExitStatus::default() },
+                spec,
+            )
         };
         assert_eq!(said("mount-namespace read-only-mounts", &spec), "");
         assert_eq!(said("no-read-only-mounts:EPERM", &WorkerSpec::default()), "");

@@ -28,10 +28,10 @@ pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &WorkerHandle) -> Opt
     }
     let Ok(None) = job.shim(&ctx.paths) else { return None };
 
-    let (port, listener) = reserve_port(&spec, job.wanted().master_port).ok()?;
+    let (port, listener) = reserve_port(&spec, job.desired().master_port).ok()?;
     let folder = job.folder(&ctx.paths);
     let (_, fingerprint) =
-        directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &job.wanted())?;
+        directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &job.desired())?;
     job.set_workspace_fingerprint(Some(fingerprint));
     Some(mark_worker_prepared(
         job,
@@ -77,7 +77,7 @@ async fn materialise_workspace(
 ) -> Result<PreparedWorker, WorkerFailure> {
     let spec = job.spec();
     let folder = job.folder(&ctx.paths);
-    let desired = job.wanted();
+    let desired = job.desired();
     let old_shim = job.shim(&ctx.paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     let pooled = match old_shim {
         None => directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &desired),
@@ -92,7 +92,7 @@ async fn materialise_workspace(
                 if let Some(shim) = old_shim {
                     shim.remove().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
                 }
-                directory::make(&folder, &desired).map(|workspace| (workspace, None))
+                directory::create(&folder, &desired).map(|workspace| (workspace, None))
             })
             .await??
         }
@@ -135,7 +135,7 @@ async fn materialise_workspace(
         }
     }
 
-    (prepared.port, prepared.port_reservation) = reserve_port(&spec, job.wanted().master_port)?;
+    (prepared.port, prepared.port_reservation) = reserve_port(&spec, job.desired().master_port)?;
     Ok(prepared)
 }
 

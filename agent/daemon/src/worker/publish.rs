@@ -60,14 +60,14 @@ pub(crate) fn try_publish_inline(
         return None;
     }
 
-    note_left(job, &report);
+    mark_unsynced_output(job, &report);
     ctx.outbox.update_later(&job.key, |current| merge(current, report));
     Some(CoreInput::Published { key: job.key.clone(), outcome })
 }
 
 /// Marks the worker as unsynced if it left output that is not yet in the store. Its end is then
 /// reported only once that output is durable.
-pub(super) fn note_left(job: &WorkerHandle, report: &WorkerReport) {
+pub(super) fn mark_unsynced_output(job: &WorkerHandle, report: &WorkerReport) {
     let all_sealed = report.exit.is_some() && report.log_end <= job.sealed_to();
     if !all_sealed || report.metrics_end > 0 {
         job.set_unsynced();
@@ -91,7 +91,7 @@ pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, s
             report.outputs.clear();
             // A worker that was asked to stop is reported as cancelled regardless, so keep the lost
             // shim as a warning.
-            if stopped && let Some(reason) = job.lost() {
+            if stopped && let Some(reason) = job.lost_reason() {
                 report.warning = reason;
             }
             fault.outcome()
@@ -104,7 +104,7 @@ pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, s
     if !report.outputs.is_empty() {
         save_report(&ctx.paths, job, &report).await;
     }
-    note_left(job, &report);
+    mark_unsynced_output(job, &report);
     ctx.outbox.update_later(&job.key, |current| merge(current, report));
     ctx.inbox.send_input(CoreInput::Published { key: job.key.clone(), outcome }).await;
 }
@@ -159,7 +159,7 @@ async fn collect_result(
     }
     stage_files_read?;
 
-    let root = job.folder(&ctx.paths).join(worker_layout::SPACE);
+    let root = job.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
     if let Some(warning) = hub_cache::moved_ref_warning(&root, &spec.inputs) {
         add_warning(report, warning);
     }
@@ -177,8 +177,8 @@ async fn collect_result(
     let user = ctx.stage_user(job);
     let verification =
         mounts::verify_unchanged(&ctx.mount_scanner, user, &spec.inputs, &job.skip_optional).await;
-    report.mounts_held = verification.all;
-    report.mounts_unsure = verification.unsure;
+    report.mounts_held = verification.all_unchanged;
+    report.mounts_unsure = verification.unverified_inputs;
     if !verification.reason.is_empty() {
         tracing::info!(worker = %job.key, why = verification.reason, "mounts changed or could not be verified");
         add_warning(report, verification.reason);
@@ -207,7 +207,7 @@ fn determine_outcome(
 ) -> Result<Outcome, WorkerFailure> {
     // Report device usage even if the shim was lost.
     report.used = device_usage::to_wire(&ctx.devices, &ctx.config.node, job);
-    if let Some(reason) = job.lost() {
+    if let Some(reason) = job.lost_reason() {
         return Err(WorkerFailure::error(format!("shim lost: {reason}")));
     }
 
@@ -218,18 +218,18 @@ fn determine_outcome(
     let status = if spec.image.is_empty() {
         status
     } else {
-        let has_started = job.workspace(&ctx.paths).begun().exists();
-        let exit_info = container::told(&ctx.paths, &ctx.stores.containers, job);
-        container::status(status, has_started, exit_info)
+        let has_started = job.workspace(&ctx.paths).start_marker().exists();
+        let exit_info = container::exit_info(&ctx.paths, &ctx.stores.containers, job);
+        container::stage_status(status, has_started, exit_info)
     };
 
-    report.exit = Some(outcome::exit(&status));
+    report.exit = Some(outcome::exit_to_wire(&status));
     report.warning = super::cache_scope::warning(ctx, job, &status)
-        .unwrap_or_else(|| outcome::warning(&status, spec));
+        .unwrap_or_else(|| outcome::writable_mounts_warning(&status, spec));
     report.log_end = status.log_end;
     report.started_ms = status.started_ms;
 
-    let device_error = ctx.devices.work(&job.key);
+    let device_error = ctx.devices.workload_impact(&job.key);
     let mut outcome = outcome::outcome(&status, spec, stopped);
     if !stopped {
         outcome = gpu_share::adjust_outcome(outcome, &ctx.paths, job, status.ended_ms);
@@ -248,8 +248,10 @@ fn determine_outcome(
     }
 
     let outcome = outcome::adjust_for_device_errors(outcome, device_error);
-    let save_reason =
-        spec.checkpoints.as_ref().and_then(|_| checkpoints::asked(&job.folder(&ctx.paths)));
+    let save_reason = spec
+        .checkpoints
+        .as_ref()
+        .and_then(|_| checkpoints::requested_save_reason(&job.folder(&ctx.paths)));
     Ok(outcome::adjust_for_save_request(outcome, save_reason, spec))
 }
 
@@ -271,10 +273,10 @@ async fn read_stage_files(
         if metrics_bytes > 0 {
             match read_all_metrics(&root, tracker) {
                 Ok((metrics, bytes)) => {
-                    contents.metrics = metrics.last().clone();
+                    contents.metrics = metrics.latest_values().clone();
                     contents.rungs = metrics.rungs().cloned();
                     contents.metrics_end = bytes.min(SERIES_BYTES_MAX);
-                    contents.detail = metrics.complaint().unwrap_or_default();
+                    contents.detail = metrics.skipped_lines_warning().unwrap_or_default();
                     if bytes > SERIES_BYTES_MAX {
                         contents.detail = format!(
                             "$RUNYARD_METRICS is {}, so its series are truncated at {}; the last values \

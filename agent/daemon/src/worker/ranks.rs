@@ -50,7 +50,7 @@ exit "$status"
 "#;
 
 /// Returns the number of processes for the worker's command: one per device, and at least one.
-pub(super) fn processes(spec: &WorkerSpec) -> u32 {
+pub(super) fn process_count(spec: &WorkerSpec) -> u32 {
     u32::try_from(spec.devices.len()).unwrap_or(u32::MAX).max(1)
 }
 
@@ -61,7 +61,7 @@ pub(super) fn is_torchrun(spec: &WorkerSpec) -> bool {
 
 /// Returns whether the worker's ranks must know when they are asked to save a checkpoint.
 pub(super) fn waits_for_saves(spec: &WorkerSpec) -> bool {
-    let has_local_peers = (spec.per_gpu || is_torchrun(spec)) && processes(spec) > 1;
+    let has_local_peers = (spec.per_gpu || is_torchrun(spec)) && process_count(spec) > 1;
     (has_local_peers || !spec.launcher.is_empty()) && spec.checkpoints.is_some()
 }
 
@@ -72,7 +72,7 @@ pub(super) fn waiting_for_saves(rank_argv: Vec<OsString>, save_marker: &Path) ->
 
 /// Returns the command line that runs `rank_argv` once per device.
 pub(super) fn per_gpu(spec: &WorkerSpec, rank_argv: Vec<OsString>) -> Vec<OsString> {
-    match processes(spec) {
+    match process_count(spec) {
         1 => shell_script(PER_GPU, rank_argv),
         _ => shell_script(&format!("{}{PER_GPU}", default_threads(spec)), rank_argv),
     }
@@ -83,6 +83,6 @@ pub(super) fn per_gpu(spec: &WorkerSpec, rank_argv: Vec<OsString>) -> Vec<OsStri
 /// variable.
 pub(super) fn default_threads(spec: &WorkerSpec) -> String {
     let cpu_milli = spec.resources.as_ref().map_or(0, |resources| resources.cpu_milli);
-    let threads = (cpu_milli / 1_000 / u64::from(processes(spec))).max(1);
+    let threads = (cpu_milli / 1_000 / u64::from(process_count(spec))).max(1);
     format!(r#"export OMP_NUM_THREADS="${{OMP_NUM_THREADS:-{threads}}}""#)
 }

@@ -11,7 +11,7 @@ use runyard_proto::agent::ready_check::Check;
 
 use super::WorkerHandle;
 use crate::fault::WorkerFailure;
-use crate::state_dir::{AgentPaths, replace};
+use crate::state_dir::{AgentPaths, replace_file};
 
 /// The record in the worker's directory. It holds the worker's UID, because directories are reused.
 const PASSED_FILE: &str = "ready";
@@ -49,7 +49,7 @@ pub(super) fn remove_stale(
 
 /// Records that the check has passed. It may not pass again, since logs are pruned and files removed.
 pub(crate) fn save_passed(paths: &AgentPaths, job: &WorkerHandle) -> std::io::Result<()> {
-    replace(&job.folder(paths).join(PASSED_FILE), job.uid.as_bytes())
+    replace_file(&job.folder(paths).join(PASSED_FILE), job.uid.as_bytes())
 }
 
 /// Returns whether [`save_passed`] was called for this worker.

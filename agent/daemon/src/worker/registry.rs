@@ -36,7 +36,7 @@ impl WorkerRegistry {
         paths: &AgentPaths,
         stop: CancellationToken,
     ) -> Result<Self, AgentError> {
-        let watcher = WorkerWatcher::new(&paths.workers())?;
+        let watcher = WorkerWatcher::new(&paths.shim_dirs())?;
         Ok(Self { agent_id, watcher, stop, jobs: Mutex::default(), holders: Mutex::default() })
     }
 

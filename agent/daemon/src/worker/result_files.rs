@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use globset::{GlobBuilder, GlobMatcher};
 use runyard_blobs::RelPath;
+use runyard_pipeline::{PathPatterns, PatternDialect, PatternError};
 
 /// Maximum number of entries to visit. Beyond that, the user is asked for narrower patterns.
 const ENTRIES_MAX: u64 = 1_000_000;
@@ -15,7 +15,7 @@ pub(super) fn matching(work: &Path, patterns: &[String]) -> Result<Vec<RelPath>,
     let mut files = Vec::new();
     let mut entries_left = ENTRIES_MAX;
     walk(work, &RelPath::default(), &mut entries_left, &mut |path| {
-        if matchers.iter().any(|glob| glob.is_match(path.as_str())) {
+        if matchers.iter().any(|glob| glob.matches(path.as_str())) {
             files.push(path.clone());
         }
     })?;
@@ -23,13 +23,11 @@ pub(super) fn matching(work: &Path, patterns: &[String]) -> Result<Vec<RelPath>,
     Ok(files)
 }
 
-fn matcher(text: &str) -> Result<GlobMatcher, String> {
-    let clean = text.strip_prefix("./").unwrap_or(text);
-    GlobBuilder::new(clean)
-        .literal_separator(true)
-        .build()
-        .map(|glob| glob.compile_matcher())
-        .map_err(|error| format!("`results`: `{text}`: {}", error.kind()))
+fn matcher(text: &str) -> Result<PathPatterns, String> {
+    PathPatterns::new(PatternDialect::Plain, &[text]).map_err(|error| match error {
+        PatternError::Invalid { reason, .. } => format!("`results`: `{text}`: {reason}"),
+        PatternError::TooComplex => format!("`results`: `{text}`: {error}"),
+    })
 }
 
 fn walk(

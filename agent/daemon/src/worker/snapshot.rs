@@ -6,8 +6,8 @@
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
-use globset::{GlobBuilder, GlobMatcher};
 use runyard_blobs::{ChunkRef, RelPath, Tree, TreeFile};
+use runyard_pipeline::{PathPatterns, PatternDialect};
 use runyard_proto::agent::WorkerSpec;
 
 use super::input_plan::PlannedInput;
@@ -98,7 +98,8 @@ impl SnapshotChanges {
         let mut globs = Vec::new();
         for pattern_text in &spec.fresh_paths {
             if spec.results.contains(pattern_text) {
-                globs.extend(glob(pattern_text));
+                // An invalid pattern is reported when the results are collected.
+                globs.push(PathPatterns::lenient(PatternDialect::Plain, &[pattern_text]));
                 continue;
             }
             // An invalid path is rejected when the outputs are collected.
@@ -115,7 +116,7 @@ impl SnapshotChanges {
         let is_below =
             |path: &RelPath| ancestors(path.as_str()).any(|ancestor| paths.contains(ancestor));
         let is_fresh = |path: &RelPath| {
-            is_below(path) || globs.iter().any(|matcher| matcher.is_match(path.as_str()))
+            is_below(path) || globs.iter().any(|matcher| matcher.matches(path.as_str()))
         };
         let removed = tree.files.iter().map(|file| &file.path).filter(|path| is_fresh(path));
         let (placeholders, removed): (Vec<RelPath>, Vec<RelPath>) =
@@ -194,12 +195,6 @@ fn build_files(removed: Vec<RelPath>, spec: &WorkerSpec, inputs: &[PlannedInput]
             .any(|ancestor| occupied.iter().any(|other| other.as_str() == ancestor))
     };
     removed.into_iter().filter(|path| may_be_read(path) && is_free(path)).collect()
-}
-
-/// Compiles a `results` pattern as the collection of results does, which reports an invalid one.
-fn glob(pattern: &str) -> Option<GlobMatcher> {
-    let pattern = pattern.strip_prefix("./").unwrap_or(pattern);
-    Some(GlobBuilder::new(pattern).literal_separator(true).build().ok()?.compile_matcher())
 }
 
 /// Returns the directories above `path` and then `path` itself, without the root.

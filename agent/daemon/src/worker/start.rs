@@ -13,7 +13,7 @@ use runyard_runtime::{
 };
 use runyard_transport::task::blocking;
 
-use super::command_line::{CommandLine, command_line, direct};
+use super::command_line::{CommandLine, command_line, direct_argv};
 use super::container_defaults::with_defaults;
 use super::env_vars::{NodeEnvContext, variables};
 use super::framework_caches::uses_framework_cache;
@@ -97,7 +97,7 @@ fn launch(
     // Release the port so that the stage can bind it.
     drop(prepared);
     ctx.host.launcher.launch(worker.path(), secrets.pairs()).map_err(|error| match error {
-        LaunchError::Refused { why: reason, .. } => {
+        LaunchError::Refused { reason, .. } => {
             WorkerFailure::error(format!("the shim refused to start: {reason}"))
         }
         other => WorkerFailure::with_cause_chain(&other),
@@ -114,7 +114,7 @@ fn restrict_workspace(
     match user {
         Some(user) => {
             let workspace = job.workspace(&ctx.paths);
-            workspace.give_to(user).map_err(|error| WorkerFailure::with_cause_chain(&error))
+            workspace.set_owner(user).map_err(|error| WorkerFailure::with_cause_chain(&error))
         }
         // Root can still enter, on the host or for a container, inside which other users may use
         // the workspace too.
@@ -133,7 +133,7 @@ fn shim_spec(
     prepared: &PreparedWorker,
 ) -> Result<WorkerSpec, WorkerFailure> {
     let spec = job.spec();
-    let desired = job.wanted();
+    let desired = job.desired();
     let workspace = job.workspace(&ctx.paths);
     let image = container::image(&spec)?;
     // The engine decides which user a container runs as.
@@ -173,7 +173,7 @@ fn shim_spec(
     };
     let argv = hub_cache::with_cache(
         argv,
-        &job.folder(&ctx.paths).join(worker_layout::SPACE),
+        &job.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR),
         &spec.inputs,
     );
     // A built-in stage disables core dumps itself.
@@ -182,7 +182,7 @@ fn shim_spec(
     } else if hub_cache::has_cache(&spec.inputs) {
         (argv, Vec::new())
     } else {
-        (argv, direct(&spec))
+        (argv, direct_argv(&spec))
     };
 
     let limits = cgroup_limits(&ctx.host.isolation, &spec);
@@ -190,10 +190,10 @@ fn shim_spec(
         None => {
             let mut shim = host_process_spec(ctx, job, prepared, home, &libraries, limits);
             if let Some(gpus) = gpus {
-                shim.closed = gpus.other_files;
+                shim.closed_devices = gpus.other_files;
                 shim.env_if_closed = gpus.variables;
             }
-            WorkerSpec { argv, direct, env, ..shim }
+            WorkerSpec { argv, direct_argv: direct, env, ..shim }
         }
         Some(image) => {
             let argv = with_defaults(mlflow.wrap(argv), &libraries.image_defaults, gpus.as_ref());
@@ -217,7 +217,7 @@ fn shim_spec(
     let shim = WorkerSpec {
         uid: job.uid.clone(),
         notices: [prepared.snapshot.notices.clone(), libraries.notices, mlflow.notices].concat(),
-        masked: mlflow.masked,
+        masked_texts: mlflow.masked,
         spool,
         limits,
         grace_ms: spec.grace_ms,
@@ -246,7 +246,7 @@ fn command(paths: &AgentPaths, job: &WorkerHandle) -> Result<Vec<OsString>, Work
 
     let save_marker = folder.join(worker_layout::SAVE_REQUESTED);
     if ranks::waits_for_saves(&spec) {
-        let shared = folder.join(worker_layout::EXEC_ENV);
+        let shared = folder.join(worker_layout::EXEC_ENV_DIR);
         fs_err::create_dir_all(&shared).map_err(host_error)?;
         fs_err::set_permissions(shared, Permissions::from_mode(0o755)).map_err(host_error)?;
     }
@@ -270,7 +270,7 @@ fn set_up_libraries(
     let spec = job.spec();
     let stage_user = ctx.stage_user(job);
     let project = job.key.attempt.task.project.as_str();
-    let open = || FrameworkCaches::of(&ctx.paths).open(project, user);
+    let open = || FrameworkCaches::new(&ctx.paths).open(project, user);
     let project_cache = uses_framework_cache(&spec).then(open).transpose().map_err(|error| {
         WorkerFailure::error(format!("failed to open the project's framework cache: {error}"))
     })?;
@@ -319,9 +319,9 @@ fn host_process_spec(
         user: ctx.stage_user(job).map(|account| account.user.clone()),
         tmp: ctx.host.isolation.private_tmp.then(|| workspace.tmp()),
         private_shm: true,
-        keep: visible_paths(&ctx.paths, job, prepared, home.into_iter().chain(caches)),
+        preserved_paths: visible_paths(&ctx.paths, job, prepared, home.into_iter().chain(caches)),
         read_only,
-        closed: ctx.devices.files_of_others(&job.spec().devices),
+        closed_devices: ctx.devices.files_of_others(&job.spec().devices),
         cgroups: ctx.host.isolation.cgroups.plan(
             &job.uid,
             &enforced_by_cgroup,
@@ -349,7 +349,7 @@ fn visible_paths(
     let mut visible = vec![job.folder(paths).join("space")];
     visible.extend(extra);
     if ranks::waits_for_saves(&job.spec()) {
-        visible.push(job.folder(paths).join(worker_layout::EXEC_ENV));
+        visible.push(job.folder(paths).join(worker_layout::EXEC_ENV_DIR));
     }
     visible.extend(prepared.venv.clone());
     visible.extend(prepared.inputs.iter().filter_map(|(_, path)| path.canonicalize().ok()));

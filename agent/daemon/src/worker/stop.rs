@@ -24,7 +24,7 @@ pub(crate) async fn stop(ctx: &WorkerContext, job: &Arc<WorkerHandle>, grace_ms:
     if save_ms > 0 {
         checkpoints::save_and_exit(&checkpoint_ctx, Duration::from_millis(save_ms)).await;
     }
-    checkpoints::note_termination(&checkpoint_ctx);
+    checkpoints::record_termination(&checkpoint_ctx);
 
     let grace = Duration::from_millis(grace_ms - save_ms);
     let mut unanswered = UnansweredCalls::default();
@@ -88,7 +88,7 @@ impl UnansweredCalls {
     /// Records the error of a request that was sent at `sent_at`.
     fn record_error(&mut self, error: &WorkerError, sent_at: Instant) {
         match error {
-            WorkerError::Silent { .. } => {
+            WorkerError::Unresponsive { .. } => {
                 self.calls += 1;
                 self.since.get_or_insert(sent_at);
             }
@@ -120,7 +120,7 @@ mod tests {
 
     fn silent() -> WorkerError {
         let source = io::ErrorKind::WouldBlock.into();
-        WorkerError::Silent { uid: "w".into(), command: "stop 0".into(), source }
+        WorkerError::Unresponsive { uid: "w".into(), command: "stop 0".into(), source }
     }
 
     fn after(errors: impl IntoIterator<Item = WorkerError>, sent_at: Instant) -> UnansweredCalls {
@@ -149,7 +149,7 @@ mod tests {
         let errors = (0..100).map(|_| own()).chain([silent()]);
         assert_eq!(after(errors, sent_at).unresponsive_for(GRACE, sent_at + day), None);
         let refused =
-            WorkerError::Refused { uid: "w".into(), command: "stop 0".into(), why: "no".into() };
+            WorkerError::Refused { uid: "w".into(), command: "stop 0".into(), reason: "no".into() };
         let errors = (1..UNANSWERED_STOPS_MAX).map(|_| silent()).chain([refused, silent()]);
         assert_eq!(after(errors, sent_at).unresponsive_for(GRACE, sent_at + day), None, "it spoke");
     }

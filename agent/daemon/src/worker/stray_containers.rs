@@ -16,7 +16,7 @@ use crate::state_dir::AgentPaths;
 /// supervising task.
 pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths: AgentPaths) {
     // Check all engines, since a different one may have been in use earlier.
-    for engine in ContainerEngine::all() {
+    for engine in ContainerEngine::installed() {
         let (registry, paths) = (registry.clone(), paths.clone());
         let removed = blocking(move || {
             let uids = engine
@@ -39,7 +39,7 @@ pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths
 
 /// Returns whether an unreleased worker with this uid exists, or its state cannot be read.
 fn may_be_alive(paths: &AgentPaths, uid: &str) -> bool {
-    let shim = open_shim_dir(&paths.workers().join(uid));
+    let shim = open_shim_dir(&paths.shim_dirs().join(uid));
     match shim.and_then(|shim| shim.map(|dir| dir.state()).transpose()) {
         Ok(None | Some(WorkerDirState::Released)) => false,
         Ok(Some(_)) | Err(_) => true,

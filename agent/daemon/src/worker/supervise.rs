@@ -96,7 +96,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
     }
 
     if !job.spec().image.is_empty() {
-        container::clear(ctx, job).await;
+        container::remove_with_retries(ctx, job).await;
     }
     job.set_finished();
     if !job.spec().devices.is_empty() {
@@ -109,7 +109,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
 
 fn worker_lost_reason(worker: &WorkerDir) -> String {
     let unknown = || "the shim was killed or crashed while the worker was running".to_owned();
-    worker.killed().unwrap_or_else(unknown)
+    worker.kill_reason().unwrap_or_else(unknown)
 }
 
 /// Kills the processes left by a shim that died without writing a status.
@@ -163,7 +163,7 @@ impl StuckProcessProbe {
     /// Returns the worker's remaining processes, or an empty list on timeout.
     async fn remains(&mut self, worker: &WorkerDir) -> Vec<LeftoverProcess> {
         let dir = worker.clone();
-        self.run(INSPECT_TIMEOUT, move || dir.remains().unwrap_or_default()).await
+        self.run(INSPECT_TIMEOUT, move || dir.live_processes().unwrap_or_default()).await
     }
 
     async fn run(

@@ -60,7 +60,7 @@ impl SyncBatcher {
         // The closure holds the lock until it finishes, even if the caller is cancelled, so calls
         // never overlap.
         let mut syncfs = move || -> io::Result<()> {
-            sync(fs::File::open(&root)?.file(), SyncScope::All)?;
+            sync(fs::File::open(&root)?.file(), SyncScope::FileSystem)?;
             *last_completed = sequence;
             Ok(())
         };
@@ -96,7 +96,7 @@ impl SyncBatcher {
 /// Fsyncs the files and directories needed to find and read a worker's log and metrics.
 fn sync_files(sync: SyncFile, shim: &Path, worker_dir: &Path) -> io::Result<()> {
     let sync_path = |path: &Path| match fs::File::open(path) {
-        Ok(file) => sync(file.file(), SyncScope::One),
+        Ok(file) => sync(file.file(), SyncScope::File),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     };
@@ -114,7 +114,7 @@ fn sync_files(sync: SyncFile, shim: &Path, worker_dir: &Path) -> io::Result<()> 
     // The stage controls this path. If it is no longer a regular file, there are no metrics to
     // sync.
     if let Ok(metrics) = open_stage_file(&worker_dir.join("space"), "run/metrics.jsonl") {
-        sync(&metrics, SyncScope::One)?;
+        sync(&metrics, SyncScope::File)?;
     }
     [shim, worker_dir].into_iter().filter_map(Path::parent).try_for_each(sync_path)
 }
@@ -131,7 +131,7 @@ mod tests {
     static HOLDS: AtomicBool = AtomicBool::new(true);
 
     fn slow(_: &File, extent: SyncScope) -> io::Result<()> {
-        assert_eq!(extent, SyncScope::All);
+        assert_eq!(extent, SyncScope::FileSystem);
         CALLS.fetch_add(1, Ordering::SeqCst);
         while HOLDS.load(Ordering::SeqCst) {
             std::thread::sleep(Duration::from_millis(1));

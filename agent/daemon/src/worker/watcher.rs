@@ -57,7 +57,7 @@ impl WorkerWatcher {
     /// watches are exhausted. The worker can still run, since every waiter also polls every few
     /// seconds.
     pub(crate) fn watch(&self, worker: &WorkerDir) -> bool {
-        let watched = self.watch.lock().unwrap_or_else(PoisonError::into_inner).worker(worker);
+        let watched = self.watch.lock().unwrap_or_else(PoisonError::into_inner).watch(worker);
         let failed_before = self.watch_failed.swap(watched.is_err(), Ordering::Relaxed);
         if !failed_before && let Err(error) = &watched {
             tracing::warn!(%error, "failed to watch workers; exits will be detected a few seconds late");

@@ -54,8 +54,8 @@ fn sync(file: &File, extent: SyncScope) -> std::io::Result<()> {
         std::thread::sleep(Duration::from_millis(5));
     }
     match extent {
-        SyncScope::One => file.sync_all(),
-        SyncScope::All => Ok(nix::unistd::syncfs(file)?),
+        SyncScope::File => file.sync_all(),
+        SyncScope::FileSystem => Ok(nix::unistd::syncfs(file)?),
     }
 }
 

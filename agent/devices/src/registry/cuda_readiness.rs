@@ -27,7 +27,7 @@ impl DeviceRegistry {
             // A probe of a lost or broken device could hang, and would not make it available.
             let is_broken = symptoms.iter().map(|symptom| symptom.rule()).any(|rule| {
                 rule.action > HealthAction::Warn
-                    && matches!(rule.until, ClearCondition::Gone | ClearCondition::Reset)
+                    && matches!(rule.cleared_by, ClearCondition::Gone | ClearCondition::Reset)
             });
             let is_retry_due = |last_probe: &u32| {
                 symptoms.contains(&Symptom::CudaNotReady)
@@ -37,8 +37,10 @@ impl DeviceRegistry {
         };
 
         let mut covered = BTreeSet::new();
-        let sampled =
-            self.devices.iter().filter(|(info, sample)| !info.divided && sample.at.get() > 0);
+        let sampled = self
+            .devices
+            .iter()
+            .filter(|(info, sample)| !info.is_mig_enabled && sample.at.get() > 0);
         let due = sampled
             .filter(|(info, _)| is_due(info) && covered.insert(info.physical_uuid().to_owned()));
         due.map(|(info, _)| info.uuid.clone()).collect()
@@ -53,20 +55,20 @@ impl DeviceRegistry {
             probes.insert(info.physical_uuid().to_owned(), self.poll_count);
         }
 
-        let CheckOutcome::Done { sign: symptom, .. } = outcome else { return };
+        let CheckOutcome::Done { symptom, .. } = outcome else { return };
         let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
         // Recording the symptom again also excuses a worker placed after it was first seen.
         record.clear(&[Symptom::CudaNotReady, Symptom::NoCuda]);
         match symptom {
             // Further probes clear this, even if self-tests are disabled.
             Some((Symptom::CheckHangs, detail)) => {
-                record.note(
+                record.add_symptom(
                     Symptom::CudaNotReady,
                     at,
                     &format!("initialization timed out {detail}"),
                 );
             }
-            Some((symptom, detail)) => record.note(symptom, at, &detail),
+            Some((symptom, detail)) => record.add_symptom(symptom, at, &detail),
             None => {}
         }
     }

@@ -17,13 +17,13 @@ fn printed() -> String {
             HealthAction::Cordon => "cordon",
             HealthAction::Drain => "drain",
         };
-        let work = match rule.work {
-            WorkloadImpact::Untouched => "",
-            WorkloadImpact::Own => "likely cause",
+        let work = match rule.impact {
+            WorkloadImpact::Unaffected => "",
+            WorkloadImpact::CausedByWorkload => "likely cause",
             WorkloadImpact::Excused => "excused",
             WorkloadImpact::Stopped => "stopped",
         };
-        let until = match rule.until {
+        let until = match rule.cleared_by {
             ClearCondition::Gone => "the cause disappears",
             ClearCondition::Hour => "an hour without recurrence",
             ClearCondition::Checked => "a passed self-test",
@@ -37,9 +37,9 @@ fn printed() -> String {
             RuleSource::Dcgm => "DCGM",
             RuleSource::Nvml => "NVML",
             RuleSource::FabricManager => "Fabric Manager",
-            RuleSource::Own => "",
+            RuleSource::Runyard => "",
         };
-        let (sign, means, remedy) = (rule.sign, rule.means, rule.remedy);
+        let (sign, means, remedy) = (rule.symptom, rule.summary, rule.remedy);
         text +=
             &format!("| {sign} | {means} | {action} | {work} | {until} | {remedy} | {source} |\n");
     }

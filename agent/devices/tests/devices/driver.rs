@@ -160,7 +160,7 @@ fn supported_driver_metrics_are_read_and_unsupported_ones_are_absent() {
     let sample = &samples[0];
     assert_eq!((sample.utilization_ratio, sample.power_watts), (Some(0.97), Some(68.0)));
     assert_eq!(
-        (sample.energy_joules, sample.slowed.as_deref()),
+        (sample.energy_joules, sample.throttle_reasons.as_deref()),
         (Some(5_000.0), Some("power cap"))
     );
     assert_eq!((sample.sm_clock_mhz, sample.memory_clock_mhz), (Some(345), Some(2_619)));
@@ -178,7 +178,10 @@ fn supported_driver_metrics_are_read_and_unsupported_ones_are_absent() {
     let (info, sample) = (&infos[1], &samples[1]);
     assert_eq!((info.memory, sample.utilization_ratio, sample.power_watts), (None, None, None));
     assert_eq!((sample.memory_used, sample.memory_unowned), (None, None));
-    assert_eq!((sample.energy_joules, &sample.slowed, sample.nvlinks), (None, &None, None));
+    assert_eq!(
+        (sample.energy_joules, &sample.throttle_reasons, sample.nvlinks),
+        (None, &None, None)
+    );
     assert_eq!((sample.nvlink_sent, sample.nvlink_errors), (None, None));
     assert_eq!((sample.pcie_sent, sample.ecc_uncorrected, sample.remap_failed), (None, None, None));
     assert_eq!(sample.fault, None, "that is no fault");
@@ -249,16 +252,16 @@ fn f37_xid_is_reported_immediately_survives_restart_and_clears_on_reset() {
     let devices = host.open();
     let uuid = scene.gpus[0].uuid.clone();
     devices.set_holder(&uuid, Some(worker()));
-    assert_eq!((devices.work(&worker()), devices.drains()), (None, None));
+    assert_eq!((devices.workload_impact(&worker()), devices.drain_reason()), (None, None));
     scene.xids.push(XidEvent { uuid: uuid.clone(), number: 79 });
     host.play(&scene);
     let all = until(&devices, "XID 79", |all| faulty(&all[0]).is_some());
     let why = faulty(&all[0]).expect("faulty").to_owned();
     assert!(why.starts_with("XID 79: the GPU has fallen off the bus; reboot the host"), "{why}");
     assert_eq!(all[1].health, HealthStatus::Ok);
-    assert_eq!(devices.drains(), Some(format!("GPU 0: {why}")));
+    assert_eq!(devices.drain_reason(), Some(format!("GPU 0: {why}")));
     assert_eq!(devices.samples()[0].xids.get(&79), Some(&1));
-    let (work, words) = devices.work(&worker()).expect("it is hit");
+    let (work, words) = devices.workload_impact(&worker()).expect("it is hit");
     assert_eq!(work, WorkloadImpact::Stopped);
     assert_eq!(words, format!("GPU 0 ({uuid}): XID 79: the GPU has fallen off the bus"));
 
@@ -266,7 +269,7 @@ fn f37_xid_is_reported_immediately_survives_restart_and_clears_on_reset() {
     let devices = host.open();
     assert_eq!(faulty(&devices.inventory()[0]), Some(why.as_str()), "a restart forgets nothing");
     devices.set_holder(&uuid, Some(worker()));
-    assert_eq!(devices.work(&worker()), None, "it began after that");
+    assert_eq!(devices.workload_impact(&worker()), None, "it began after that");
     scene.gpus[0].millijoules = Some(17);
     host.play(&scene);
     until(&devices, "a reset", |all| all[0].health == HealthStatus::Ok);
@@ -293,12 +296,12 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         (
             "a program's error",
             |scene| xid(scene, 13),
-            ("offered, with a word", WorkloadImpact::Own),
+            ("offered, with a word", WorkloadImpact::CausedByWorkload),
         ),
         (
             "a program's page fault",
             |scene| xid(scene, 31),
-            ("offered, with a word", WorkloadImpact::Own),
+            ("offered, with a word", WorkloadImpact::CausedByWorkload),
         ),
         (
             "memory, uncorrectable",
@@ -308,7 +311,7 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         (
             "a row is replaced",
             |scene| xid(scene, 63),
-            ("offered, for an operator", WorkloadImpact::Untouched),
+            ("offered, for an operator", WorkloadImpact::Unaffected),
         ),
         (
             "a row can't be",
@@ -328,12 +331,12 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         (
             "corrected errors grow",
             |scene| scene.gpus[0].ecc_errors = Some([5_000, 0]),
-            ("offered", WorkloadImpact::Untouched),
+            ("offered", WorkloadImpact::Unaffected),
         ),
         (
             "too many of them",
             |scene| xid(scene, 92),
-            ("offered, for an operator", WorkloadImpact::Untouched),
+            ("offered, for an operator", WorkloadImpact::Unaffected),
         ),
         (
             "uncorrected errors grow",
@@ -343,7 +346,7 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         (
             "a remap is pending",
             |scene| rows(scene, RemappedRows { pending: true, ..RemappedRows::default() }),
-            ("offered, for an operator", WorkloadImpact::Untouched),
+            ("offered, for an operator", WorkloadImpact::Unaffected),
         ),
         (
             "a remap has failed",
@@ -355,28 +358,28 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         (
             "throttled by heat",
             |scene| scene.gpus[0].slowed = Some(0x40),
-            ("offered, for an operator", WorkloadImpact::Untouched),
+            ("offered, for an operator", WorkloadImpact::Unaffected),
         ),
         (
             "throttled by power",
             |scene| scene.gpus[0].slowed = Some(0x4),
-            ("offered", WorkloadImpact::Untouched),
+            ("offered", WorkloadImpact::Unaffected),
         ),
         ("lost", |scene| scene.gpus[0].lost = true, ("withheld", WorkloadImpact::Stopped)),
         (
             "the driver hangs",
             |scene| scene.trouble = Some(DriverFault::Hangs),
-            ("withheld", WorkloadImpact::Untouched),
+            ("withheld", WorkloadImpact::Unaffected),
         ),
         (
             "the driver crashes",
             |scene| scene.trouble = Some(DriverFault::Crashes),
-            ("withheld", WorkloadImpact::Untouched),
+            ("withheld", WorkloadImpact::Unaffected),
         ),
         (
             "the driver is loaded anew",
             |scene| scene.unloaded = true,
-            ("withheld", WorkloadImpact::Untouched),
+            ("withheld", WorkloadImpact::Unaffected),
         ),
     ];
     for (fault, script, outcome) in FAULTS {
@@ -386,16 +389,18 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         devices.set_holder(&scene.gpus[0].uuid, Some(worker()));
         script(&mut scene);
         host.play(&scene);
-        devices.look();
+        devices.poll_now();
         until(&devices, fault, |all| {
             let device = match &all[0].health {
-                _ if devices.drains().is_some() => "its node is drained",
+                _ if devices.drain_reason().is_some() => "its node is drained",
                 HealthStatus::Faulty(_) => "withheld",
-                _ if all[0].sign.is_some() => "offered, for an operator",
+                _ if all[0].symptom.is_some() => "offered, for an operator",
                 HealthStatus::Warned(_) => "offered, with a word",
                 HealthStatus::Ok | HealthStatus::Busy(_) => "offered",
             };
-            let work = devices.work(&worker()).map_or(WorkloadImpact::Untouched, |(work, _)| work);
+            let work = devices
+                .workload_impact(&worker())
+                .map_or(WorkloadImpact::Unaffected, |(work, _)| work);
             (device, work) == *outcome
         });
     }
@@ -413,14 +418,15 @@ fn f37_vanished_device_stops_its_work_but_driver_reload_does_not() {
     host.play(&DriverScenario::of([FakeGpu::new(0)]));
     until(&devices, "it is missed", |all| faulty(&all[1]).is_some());
     assert_eq!(
-        devices.work(&worker()).expect("it is hit").0,
+        devices.workload_impact(&worker()).expect("it is hit").0,
         WorkloadImpact::Excused,
         "it may come back"
     );
-    let is_stopped =
-        || devices.work(&worker()).is_some_and(|(work, _)| work == WorkloadImpact::Stopped);
+    let is_stopped = || {
+        devices.workload_impact(&worker()).is_some_and(|(work, _)| work == WorkloadImpact::Stopped)
+    };
     until(&devices, "its end", |_| is_stopped());
-    assert_eq!(reloaded.work(&worker()), None, "for as long");
+    assert_eq!(reloaded.workload_impact(&worker()), None, "for as long");
 }
 
 #[test]
@@ -444,14 +450,14 @@ fn f37_xids_during_agent_downtime_are_read_from_kernel_log() {
     host.play(&scene);
     let devices = host.open();
     until(&devices, "the one that was not reset", |_| ill(&devices) == [0]);
-    assert!(devices.drains().expect("it drains").contains("XID 48"));
+    assert!(devices.drain_reason().expect("it drains").contains("XID 48"));
 
     // The driver may report only one of several simultaneous errors.
     host.log(43, &third, 95);
     until(&devices, "what the driver did not tell", |_| ill(&devices) == [0, 2]);
     let past = devices.past_errors().expect("a log");
     let told: Vec<String> =
-        past.iter().map(|one| format!("{}: {}", one.device, one.sign)).collect();
+        past.iter().map(|one| format!("{}: {}", one.device, one.symptom)).collect();
     assert_eq!(told, ["GPU 0: XID 79", "GPU 0: XID 48", "GPU 1: XID 119", "GPU 2: XID 95"]);
 }
 
@@ -473,14 +479,14 @@ fn device_used_by_foreign_process_is_busy_not_faulty() {
     let me = nix::unistd::User::from_uid(nix::unistd::getuid()).expect("users").expect("me").name;
     assert_eq!(busy(&all[0]), format!("pid {}, {me}", std::process::id()));
     assert!(busy(&all[1]).contains("in use, but the driver lists no process"), "{all:?}");
-    let (left, _) = devices.left_on(&used.uuid).expect("somebody is on it");
+    let (left, _) = devices.leftover_processes(&used.uuid).expect("somebody is on it");
     assert_eq!(left[0].memory_used, Some(ByteSize(9 << 30)));
     // A device held by one of our workers is not reported as busy.
     devices.set_holder(&used.uuid, Some(worker()));
     assert_eq!(devices.inventory()[0].health, HealthStatus::Ok);
     host.play(&DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]));
-    devices.look();
-    assert_eq!(devices.left_on(&used.uuid), None);
+    devices.poll_now();
+    assert_eq!(devices.leftover_processes(&used.uuid), None);
 }
 
 #[test]
@@ -502,7 +508,7 @@ fn mig_device_offers_its_instances() {
     let offered: Vec<&str> = offered.map(|info| info.uuid.as_str()).collect();
     assert_eq!(offered, ["MIG-1", "MIG-2", scene.gpus[1].uuid.as_str()]);
     assert_eq!(all[1].memory, Some(ByteSize(40 << 30)));
-    assert_eq!(all[1].slice_of.as_ref(), Some(&all[0].uuid));
+    assert_eq!(all[1].mig_parent.as_ref(), Some(&all[0].uuid));
     assert_eq!(devices.samples()[1].utilization_ratio, None);
     // A fault of the physical device applies to all its MIG instances.
     scene.xids.push(XidEvent { uuid: all[0].uuid.clone(), number: 119 });
@@ -554,7 +560,7 @@ fn gpu_failing_self_test_is_withheld_until_passing_check_or_reset() {
     let (well, ill, unknown) = (Some(true), Some(false), None);
     assert_eq!(passed, [well, ill, ill, ill, ill, unknown], "{checks:#?}");
     assert_eq!((&all[0].health, &all[5].health), (&HealthStatus::Ok, &HealthStatus::Ok));
-    assert!(checks[&uuids[0]].copied > checks[&uuids[3]].copied, "{checks:#?}");
+    assert!(checks[&uuids[0]].copy_rate > checks[&uuids[3]].copy_rate, "{checks:#?}");
     let said = |index: usize| match &all[index].health {
         HealthStatus::Faulty(why) => format!("withheld: {why}"),
         HealthStatus::Warned(why) => format!("warned: {why}"),
@@ -612,5 +618,5 @@ fn gpu_self_test_is_preempted_by_worker_and_hang_is_a_symptom() {
     devices.check(&uuid);
     let all = devices.inventory();
     assert!(faulty(&all[0]).is_some_and(|why| why.contains("self-test timed out")), "{all:?}");
-    assert_eq!(devices.work(&worker()).expect("it is hit").0, WorkloadImpact::Excused);
+    assert_eq!(devices.workload_impact(&worker()).expect("it is hit").0, WorkloadImpact::Excused);
 }

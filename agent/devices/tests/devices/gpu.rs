@@ -54,7 +54,7 @@ fn real_gpu_inventory_matches_nvidia_smi() {
     };
     let told = tool("--query-gpu=uuid,name,memory.total", None);
     let all = devices.inventory();
-    let whole: Vec<&DeviceInfo> = all.iter().filter(|info| info.slice_of.is_none()).collect();
+    let whole: Vec<&DeviceInfo> = all.iter().filter(|info| info.mig_parent.is_none()).collect();
     assert_eq!(whole.len(), told.len(), "{told:?}");
     for (info, told) in whole.into_iter().zip(told) {
         assert_eq!([&info.uuid, &info.model], [&told[0], &told[1]]);
@@ -74,8 +74,8 @@ fn real_gpu_passes_compute_and_copy_self_test() {
         devices.check(&info.uuid);
         let check = devices.checks().remove(&info.uuid).expect("it was checked");
         assert_eq!(check.passed, Some(true), "{info:?}: {check:?}");
-        println!("{} {}: copies {:?} a second", info.index, info.model, check.copied);
-        assert!(check.copied.is_some_and(|bytes| bytes.get() > 1_000_000_000), "{check:?}");
+        println!("{} {}: copies {:?} a second", info.index, info.model, check.copy_rate);
+        assert!(check.copy_rate.is_some_and(|bytes| bytes.get() > 1_000_000_000), "{check:?}");
     }
 }
 
@@ -115,7 +115,7 @@ impl Drop for Load {
 type Reading = [Option<f64>; 3];
 
 fn ours(devices: &DeviceManager, uuid: &str) -> Reading {
-    devices.look();
+    devices.poll_now();
     let sample = devices.samples().into_iter().find(|one| one.uuid == uuid).expect("it is read");
     let mib = sample.memory_used.map(|bytes| bytes.get() as f64 / f64::from(1 << 20));
     [mib, sample.power_watts, sample.temperature_celsius]
@@ -151,7 +151,7 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 fn loaded_real_gpu_matches_nvidia_smi_and_is_free_after_kill() {
     let Some((devices, _alone)) = devices() else { return };
     let all = devices.inventory();
-    let Some(info) = all.iter().find(|info| info.slice_of.is_none() && is_free(info)) else {
+    let Some(info) = all.iter().find(|info| info.mig_parent.is_none() && is_free(info)) else {
         return skip_allowed(AllowedSkip::RealGpu, "no GPU is free");
     };
     let uuid = info.uuid.as_str();
@@ -196,7 +196,7 @@ fn loaded_real_gpu_matches_nvidia_smi_and_is_free_after_kill() {
     load.kill();
     until("its memory to be free", || {
         let [mib, ..] = ours(&devices, uuid);
-        devices.left_on(uuid).is_none() && mib <= idle_mib.map(|idle| idle + 64.0)
+        devices.leftover_processes(uuid).is_none() && mib <= idle_mib.map(|idle| idle + 64.0)
     });
     // `nvidia-smi` reports whole MiB.
     let [own, other] = [ours(&devices, uuid), theirs(uuid)].map(|[mib, ..]| mib.unwrap_or(0.0));

@@ -69,7 +69,7 @@ async fn stuck_canary_passes_its_requests_to_the_stable_revision_and_fails() {
     let canary = RouteRevision { on_trial: true, ..narrow(&stuck, LONG_MS) };
     let mut rollout = route(1, vec![revision(1, 0, &[old.address]), canary]);
     let env = Env::serving(vec![rollout.clone()]).await;
-    rollout.revisions[1].ready.within_ms = 100;
+    rollout.revisions[1].ready.timeout_ms = 100;
     env.gateway.set_routes(vec![rollout]);
     let _first = env.begin_on(2).await;
     assert_eq!(env.post("/digits/", "{}").await.body, "old");
@@ -121,7 +121,7 @@ async fn wait_for_a_start_ends_with_the_client_or_the_readiness_timeout() {
     env.until(2, "holding", |report| report.concurrency == 1).await;
     held.abort();
     env.until(2, "idle", |report| report.concurrency == 0).await;
-    spec.ready.within_ms = 50;
+    spec.ready.timeout_ms = 50;
     env.gateway.set_routes(vec![route(2, vec![spec])]);
     assert_eq!(env.get("/digits/").await.status, 503);
     assert!(!env.report(2).failed);

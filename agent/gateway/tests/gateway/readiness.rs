@@ -19,7 +19,7 @@ async fn a_revision_that_never_gets_ready_gets_no_request_and_is_reported_failed
     let env = Env::start().await;
     let mut new = revision(2, 1_000, &[sick.address]);
     new.ready.path = "/health".into();
-    new.ready.within_ms = 400;
+    new.ready.timeout_ms = 400;
     let start = Instant::now();
     env.gateway.set_routes(vec![route(1, vec![revision(1, 0, &[old.address]), new])]);
     env.until_ready(1).await;
@@ -122,7 +122,7 @@ async fn an_unreadable_warm_up_fails_the_revision_with_its_line() {
     let backend = Backend::saying("new").await;
     let env = Env::start().await;
     let mut new = revision(1, 1_000, &[backend.address]);
-    new.ready.within_ms = 100;
+    new.ready.timeout_ms = 100;
     new.ready.warm_up = b"{\"path\":\"/\"}\nnonsense".to_vec();
     env.gateway.set_routes(vec![route(1, vec![new])]);
     let report = env.until(1, "failed", |report| report.failed).await;

@@ -352,7 +352,7 @@ async fn a38_slow_request_header_times_out_and_closes_connection() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut options =
         GatewayOptions::new("127.0.0.1:0".parse().expect("an address"), folder.path().into());
-    options.head_within = Duration::from_millis(150);
+    options.header_timeout = Duration::from_millis(150);
     let gateway = Gateway::start(options).await.expect("a gateway");
     for says in ["", "P", "GET /digits/ HTTP/1.1\r\nhost:"] {
         let mut stream = TcpStream::connect(gateway.address()).await.expect("a connection");
@@ -369,7 +369,7 @@ async fn a38_connections_beyond_the_limit_wait_and_are_served_later() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut options =
         GatewayOptions::new("127.0.0.1:0".parse().expect("an address"), folder.path().into());
-    (options.connections_max, options.head_within) = (2, Duration::from_millis(300));
+    (options.connections_max, options.header_timeout) = (2, Duration::from_millis(300));
     let gateway = Gateway::start(options).await.expect("a gateway");
     gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[backend.address])])]);
     let mut changes = gateway.changes();
@@ -398,7 +398,7 @@ async fn echo() -> Backend {
 
 async fn hurried(within: Duration) -> Env {
     let folder = tempfile::tempdir().expect("a folder");
-    Env::start_with(folder, |options| GatewayOptions { answer_within: within, ..options }).await
+    Env::start_with(folder, |options| GatewayOptions { response_timeout: within, ..options }).await
 }
 
 #[tokio::test]

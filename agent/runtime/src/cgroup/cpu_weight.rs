@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use nix::unistd::Pid;
 
 /// The label of a cgroup used only for the CPU weight, in [`crate::WorkerSpec::cgroups`].
-pub(crate) const SHARE: &str = "share";
+pub(crate) const CPU_WEIGHT_ONLY: &str = "share";
 /// Maximum number of scans for processes that have not been moved yet. Only a stage that forks
 /// constantly needs more than two.
 const MOVE_PASSES_MAX: usize = 5;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::cpu_weight::{SHARE, move_processes, set_cpu_weight};
+use super::cpu_weight::{CPU_WEIGHT_ONLY, move_processes, set_cpu_weight};
 use crate::spec::CgroupLimits;
 
 /// The cgroup directories created for a worker.
@@ -25,7 +25,7 @@ impl WorkerCgroups {
     }
 
     /// Creates the cgroups and sets their limits. A cgroup planned only for the CPU weight is left
-    /// to [`Self::share`].
+    /// to [`Self::apply_cpu_weight`].
     ///
     /// Never fails. Instead it appends to `report` what was applied (`memory`) and what was not
     /// (`no-memory:why`).
@@ -35,9 +35,10 @@ impl WorkerCgroups {
         report: &mut Vec<String>,
     ) -> Self {
         let mut cgroups = Self::default();
-        for (controller, dir) in dirs.iter().filter(|(controller, _)| controller != SHARE) {
+        for (controller, dir) in dirs.iter().filter(|(controller, _)| controller != CPU_WEIGHT_ONLY)
+        {
             if let Err(error) = cgroups.create_cgroup(controller, dir) {
-                report.push(format!("no-{controller}:{}", short(&error)));
+                report.push(format!("no-{controller}:{}", errno_name(&error)));
             }
         }
 
@@ -45,16 +46,16 @@ impl WorkerCgroups {
             |name: &str, limit: Option<u64>, outcome: io::Result<()>| match (limit, outcome) {
                 (None, _) => {}
                 (Some(_), Ok(())) => report.push(name.into()),
-                (Some(_), Err(error)) => report.push(format!("no-{name}:{}", short(&error))),
+                (Some(_), Err(error)) => report.push(format!("no-{name}:{}", errno_name(&error))),
             };
         report_limit("memory", limits.memory_bytes, cgroups.limit_memory(limits.memory_bytes));
         // If no cgroup is planned for the process limit, the stage's PID namespace is used to
         // enforce it.
-        let pids = if holds_pids(dirs) { limits.pids } else { None };
+        let pids = if enforces_pid_limit(dirs) { limits.pids } else { None };
         report_limit("pids", pids, cgroups.limit_pids(pids));
 
         // On a hybrid host, the v2 tree is used only for killing.
-        let has_weight_cgroup = dirs.iter().any(|(controller, _)| controller == SHARE);
+        let has_weight_cgroup = dirs.iter().any(|(controller, _)| controller == CPU_WEIGHT_ONLY);
         if let (Some(millicores), Some((dir, true))) = (limits.cpu_milli, cgroups.dir("cpu"))
             && !has_weight_cgroup
         {
@@ -65,23 +66,23 @@ impl WorkerCgroups {
 
     /// Creates the CPU-weight-only cgroup in `dirs`, if there is one, and moves the worker's
     /// processes into it. Like [`Self::create`], it never fails and reports through `report`.
-    pub(crate) fn share(
+    pub(crate) fn apply_cpu_weight(
         &mut self,
         dirs: &[(String, PathBuf)],
         limits: &CgroupLimits,
         processes: impl Fn() -> Vec<Pid>,
         report: &mut Vec<String>,
     ) {
-        let planned = dirs.iter().find(|(controller, _)| controller == SHARE);
+        let planned = dirs.iter().find(|(controller, _)| controller == CPU_WEIGHT_ONLY);
         let Some(((_, dir), millicores)) = planned.zip(limits.cpu_milli) else { return };
 
         let outcome = self
-            .create_cgroup(SHARE, dir)
+            .create_cgroup(CPU_WEIGHT_ONLY, dir)
             .and_then(|()| set_cpu_weight(dir, millicores))
             .and_then(|()| move_processes(dir, processes));
         report.push(match outcome {
             Ok(()) => "cpu".into(),
-            Err(error) => format!("no-cpu:{}", short(&error)),
+            Err(error) => format!("no-cpu:{}", errno_name(&error)),
         });
     }
 
@@ -131,7 +132,7 @@ impl WorkerCgroups {
 
     /// Opens the `cgroup.procs` files for writing. The stage enters the cgroups by writing `0` to
     /// them.
-    pub(crate) fn entrances(&self) -> Vec<(String, File)> {
+    pub(crate) fn open_procs_files(&self) -> Vec<(String, File)> {
         let open = |path: &Path| OpenOptions::new().write(true).open(path.join("cgroup.procs"));
         let opened = self.dirs.iter().map(|(controller, path)| (controller.clone(), open(path)));
         opened.filter_map(|(controller, file)| Some((controller, file.ok()?))).collect()
@@ -227,7 +228,7 @@ impl WorkerCgroups {
 }
 
 /// Returns whether one of a worker's planned cgroups enforces its process limit.
-pub(crate) fn holds_pids(dirs: &[(String, PathBuf)]) -> bool {
+pub(crate) fn enforces_pid_limit(dirs: &[(String, PathBuf)]) -> bool {
     dirs.iter().any(|(controller, _)| controller == "pids" || controller == "v2")
 }
 
@@ -238,7 +239,7 @@ fn read_counter(file: &Path, key: &str) -> Option<u64> {
 }
 
 /// Formats an error as a single word, such as its errno name.
-pub(crate) fn short(error: &io::Error) -> String {
+pub(crate) fn errno_name(error: &io::Error) -> String {
     match error.raw_os_error() {
         Some(code) => format!("{:?}", nix::errno::Errno::from_raw(code)),
         None => format!("{:?}", error.kind()),

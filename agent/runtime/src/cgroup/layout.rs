@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::cpu_weight::SHARE;
+use super::cpu_weight::CPU_WEIGHT_ONLY;
 use crate::spec::CgroupLimits;
 
 /// The kind of cgroup hierarchy on a host.
@@ -28,7 +28,7 @@ pub struct CgroupLayout {
     /// The agent's directory for each controller. The key `v2` stands for the unified tree.
     pub writable: BTreeMap<String, PathBuf>,
     /// Controllers that exist but that the agent cannot use, with the reason.
-    pub refused: BTreeMap<String, String>,
+    pub unusable: BTreeMap<String, String>,
     /// The cgroup for shims, if they do not share the agent's. See [`crate::Launcher::set_shim_cgroup`].
     pub shims: Option<PathBuf>,
 }
@@ -88,7 +88,7 @@ impl CgroupLayout {
                         Err(error) if contains(&available, controller) => error.as_str(),
                         _ => "not delegated to the agent",
                     };
-                    layout.refused.insert(controller.into(), reason.into());
+                    layout.unusable.insert(controller.into(), reason.into());
                 }
             }
         }
@@ -146,7 +146,7 @@ impl CgroupLayout {
             // workers run.
             let reason =
                 format!("{} does not exist; start `{name}` before the agent", dir.display());
-            self.refused.extend(
+            self.unusable.extend(
                 ["memory", "pids", "cpu"].map(|controller| (controller.into(), reason.clone())),
             );
         }
@@ -155,7 +155,7 @@ impl CgroupLayout {
     /// Keeps only the controllers in which a directory can be created.
     fn retain_writable_controllers(&mut self) {
         let name = format!("runyard-probe-{}", std::process::id());
-        let refused = &mut self.refused;
+        let refused = &mut self.unusable;
         self.writable.retain(|controller, path| {
             let probe = path.join(&name);
             let created = std::fs::create_dir(&probe);
@@ -171,10 +171,10 @@ impl CgroupLayout {
     }
 
     /// Returns whether this controller's limits can be set.
-    pub fn limits(&self, controller: &str) -> bool {
+    pub fn can_limit(&self, controller: &str) -> bool {
         match self.version {
             CgroupHierarchy::V2 => {
-                self.writable.contains_key("v2") && !self.refused.contains_key(controller)
+                self.writable.contains_key("v2") && !self.unusable.contains_key(controller)
             }
             _ => self.writable.contains_key(controller),
         }
@@ -206,7 +206,7 @@ impl CgroupLayout {
         let has_limit = requested.iter().any(|(_, is_requested)| *is_requested);
         let weight_only = |controller: &str| {
             let (_, path) = dir(controller)?;
-            limits.cpu_milli.is_some().then(|| (SHARE.to_string(), path))
+            limits.cpu_milli.is_some().then(|| (CPU_WEIGHT_ONLY.to_string(), path))
         };
 
         if self.version == CgroupHierarchy::V2 {
@@ -384,8 +384,8 @@ mod tests {
         };
         let mut without = layout();
         without.use_sibling_cgroup("workers.service");
-        assert!(!without.limits("memory") && without.plan("u", &limits(), true).is_empty());
-        assert!(without.refused["memory"].contains("workers.service"), "{without:?}");
+        assert!(!without.can_limit("memory") && without.plan("u", &limits(), true).is_empty());
+        assert!(without.unusable["memory"].contains("workers.service"), "{without:?}");
         let workers = slice.path().join("workers.service");
         std::fs::create_dir(&workers).expect("made");
         let mut with = layout();

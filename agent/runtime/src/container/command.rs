@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use runyard_text::shell_quote;
 use runyard_types::ImageRef;
 
-use super::engine::{ContainerEngine, EngineKind, LABEL};
+use super::engine::{AGENT_LABEL, ContainerEngine, EngineKind};
 use super::host_devices::{HostDevices, HostProblem};
-use crate::processes::MARK;
+use crate::processes::WORKER_MARKER;
 use crate::spec::UnixUser;
 
 /// The capabilities of root in a container. They suffice for installing packages, changing file
@@ -49,11 +49,11 @@ pub enum NetworkMode {
     /// without containers.
     Host,
     /// Use a private network with one published port.
-    Own {
+    Private {
         /// The port on which the server listens inside the container.
         port: u16,
         /// The host address that forwards to that port.
-        at: SocketAddrV4,
+        host_address: SocketAddrV4,
     },
 }
 
@@ -61,9 +61,9 @@ pub enum NetworkMode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PublishedPort {
     /// The port in the container.
-    pub inside: u16,
+    pub container_port: u16,
     /// The port on the host.
-    pub outside: u16,
+    pub host_port: u16,
 }
 
 /// Describes the container of one worker.
@@ -81,7 +81,7 @@ pub struct ContainerSpec<'a> {
     pub cwd: &'a Path,
     /// A file that is created when the command starts. Until then, the exit status is the engine
     /// client's and not the command's.
-    pub begun: &'a Path,
+    pub start_marker: &'a Path,
     /// Host paths to mount, in addition to [`Self::tmp`].
     pub binds: Vec<BindMount>,
     /// The host directory to mount as `/tmp` and `/var/tmp`.
@@ -151,10 +151,10 @@ impl ContainerEngine {
         if !self.has_daemon() {
             argv.add("--rm");
         }
-        argv.add(format!("--name={}", Self::container(container.uid)));
-        argv.add(format!("--label={LABEL}={}", container.agent));
+        argv.add(format!("--name={}", Self::container_name(container.uid)));
+        argv.add(format!("--label={AGENT_LABEL}={}", container.agent));
         // The name and this variable identify the worker's processes, whatever happens to the rest.
-        argv.add(format!("--env={MARK}={}", container.uid));
+        argv.add(format!("--env={WORKER_MARKER}={}", container.uid));
 
         argv.add("--cap-drop=all");
         for capability in CAPABILITIES {
@@ -184,7 +184,7 @@ impl ContainerEngine {
             }
         }
 
-        if self.limits {
+        if self.can_limit {
             argv.add(format!("--pids-limit={}", container.pids));
             if !self.rootless {
                 // Many hosts do not delegate the CPU controller to users, so a rootless engine
@@ -219,13 +219,13 @@ impl ContainerEngine {
 
         argv.path("--workdir=", container.cwd);
         argv.add(format!("{ENTRYPOINT_OPTION}/bin/sh")).add(container.image.to_string());
-        argv.add("-c").add(ENTRY_SCRIPT).add(container.begun);
+        argv.add("-c").add(ENTRY_SCRIPT).add(container.start_marker);
         argv.0.extend(container.argv.iter().cloned());
         Ok(argv.0)
     }
 
     fn add_network_options(&self, argv: &mut ArgvBuilder, network: NetworkMode) {
-        let NetworkMode::Own { port, at } = network else {
+        let NetworkMode::Private { port, host_address: at } = network else {
             argv.add("--network=host");
             return;
         };
@@ -255,23 +255,23 @@ impl ContainerEngine {
 
 /// Extracts the UID and GID of the container's processes, as seen inside the container, from an
 /// engine command line.
-pub fn user(argv: &[OsString]) -> Option<(u32, u32)> {
+pub fn container_user(argv: &[OsString]) -> Option<(u32, u32)> {
     let (uid, gid) = option_value(argv, USER_OPTION)?.split_once(':')?;
     Some((uid.parse().ok()?, gid.parse().ok()?))
 }
 
 /// Extracts the published port from an engine command line. Returns `None` if the container uses
 /// the host's network, or if the command does not run a container.
-pub fn published(argv: &[OsString]) -> Option<PublishedPort> {
+pub fn published_port(argv: &[OsString]) -> Option<PublishedPort> {
     let mut parts = option_value(argv, PUBLISH_OPTION)?.rsplit(':');
     let mut port = || parts.next()?.parse().ok();
-    Some(PublishedPort { inside: port()?, outside: port()? })
+    Some(PublishedPort { container_port: port()?, host_port: port()? })
 }
 
 /// Returns the value of an engine option in a command built by [`ContainerEngine::command`],
 /// ignoring the stage's own arguments.
 fn option_value<'a>(argv: &'a [OsString], name: &str) -> Option<&'a str> {
-    ContainerEngine::of_command(argv)?;
+    ContainerEngine::from_command(argv)?;
     let options = argv.iter().filter_map(|word| word.to_str());
     let mut options = options.take_while(|word| !word.starts_with(ENTRYPOINT_OPTION));
     options.find_map(|word| word.strip_prefix(name))
@@ -391,7 +391,7 @@ mod tests {
             image: &image,
             argv: vec!["/bin/sh".into(), "-c".into(), "echo $A".into()],
             cwd: Path::new("/s/work"),
-            begun: Path::new("/s/run/begun"),
+            start_marker: Path::new("/s/run/begun"),
             binds: vec![BindMount { path: "/s".into(), read_only: false }],
             tmp: Path::new("/s/tmp"),
             network: NetworkMode::Host,
@@ -450,7 +450,7 @@ mod tests {
         let at = "127.0.0.1:40123".parse().expect("an address");
         for (kind, name) in [(EngineKind::Podman, "private"), (EngineKind::Docker, "bridge")] {
             let private = words(kind, |container| {
-                container.network = NetworkMode::Own { port: 80, at };
+                container.network = NetworkMode::Private { port: 80, host_address: at };
                 container.argv = vec!["serve".into(), "--publish=1:2".into()];
             });
             let private = private.expect("a command");
@@ -458,11 +458,11 @@ mod tests {
             assert!(private.contains(&"--publish=127.0.0.1:40123:80".to_owned()), "{private:?}");
             let found = |mut words: Vec<String>, program: &str| {
                 words[0] = format!("/usr/bin/{program}");
-                published(&words.into_iter().map(OsString::from).collect::<Vec<_>>())
+                published_port(&words.into_iter().map(OsString::from).collect::<Vec<_>>())
             };
             assert_eq!(
                 found(private.clone(), "podman"),
-                Some(PublishedPort { inside: 80, outside: 40123 })
+                Some(PublishedPort { container_port: 80, host_port: 40123 })
             );
             assert_eq!(found(private, "sh"), None, "no engine of ours");
             let shared = words(kind, |container| container.argv.push("--publish=1:2".into()));
@@ -488,9 +488,9 @@ mod tests {
         }
         let argv =
             |arguments: Vec<String>| arguments.into_iter().map(OsString::from).collect::<Vec<_>>();
-        assert_eq!(user(&argv(named)), Some((998, 996)));
+        assert_eq!(container_user(&argv(named)), Some((998, 996)));
         let agent_ids = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
-        assert_eq!(user(&argv(of(None))), Some(agent_ids));
+        assert_eq!(container_user(&argv(of(None))), Some(agent_ids));
     }
 
     #[test]

@@ -18,11 +18,11 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for removing a directory. It may be large, but other removals wait for this one.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Prefix for templated output, to distinguish it from warnings on the same stream.
-pub(super) const MARK: &str = "runyard:";
+pub(super) const OUTPUT_PREFIX: &str = "runyard:";
 /// Prefix of container names.
 const CONTAINER_PREFIX: &str = "runyard-";
 /// The label on an agent's containers. Its value is the agent's name.
-pub(super) const LABEL: &str = "runyard.agent";
+pub(super) const AGENT_LABEL: &str = "runyard.agent";
 /// The environment variable that restricts the agent to one engine, `podman` or `docker`.
 const ENGINE_VARIABLE: &str = "RUNYARD_CONTAINER_ENGINE";
 /// Standard locations of podman's init binary, tried before searching `PATH`.
@@ -56,13 +56,13 @@ pub struct ContainerEngine {
     /// The engine's cgroup manager: `cgroupfs` or `systemd`.
     cgroup_manager: String,
     /// Whether the engine can enforce memory and process limits.
-    pub(super) limits: bool,
+    pub(super) can_limit: bool,
     /// The init binary that podman runs as PID 1, to forward signals and reap zombies.
     pub(super) init: Option<PathBuf>,
     /// The engine's image store. `None` if the engine has not been queried.
     store: Option<PathBuf>,
     /// The file that podman rewrites whenever a local image is created, tagged or removed.
-    pub(super) images: Option<PathBuf>,
+    pub(super) image_index: Option<PathBuf>,
     /// The OCI runtime that starts the engine's containers.
     runtime: Option<PathBuf>,
     vulnerable_runtimes: Vec<VulnerableRuntime>,
@@ -75,12 +75,12 @@ pub enum EngineUnavailable {
     #[error("neither podman nor docker is on the agent's PATH")]
     Absent,
     /// An engine is installed but does not work.
-    #[error("{program} is not working: {why}")]
+    #[error("{program} is not working: {reason}")]
     Broken {
         /// The engine's name.
         program: String,
         /// The engine's error message.
-        why: String,
+        reason: String,
     },
 }
 
@@ -92,7 +92,7 @@ pub enum EngineError {
     Step(#[from] StepError),
     /// The command exited with an error.
     #[error("`{command}` failed: {output}")]
-    Refused {
+    Failed {
         /// The command, shortened.
         command: String,
         /// The tail of its output.
@@ -100,7 +100,7 @@ pub enum EngineError {
     },
     /// The command was cancelled or timed out.
     #[error("`{command}` timed out")]
-    Slow {
+    TimedOut {
         /// The command, shortened.
         command: String,
     },
@@ -126,8 +126,7 @@ impl ContainerEngine {
                 }
                 // Keep podman's error: if both are installed, podman is the intended engine.
                 Err(reason) if unavailable == EngineUnavailable::Absent => {
-                    unavailable =
-                        EngineUnavailable::Broken { program: name.to_owned(), why: reason };
+                    unavailable = EngineUnavailable::Broken { program: name.to_owned(), reason };
                 }
                 Err(_) => {}
             }
@@ -136,7 +135,7 @@ impl ContainerEngine {
         if unavailable == EngineUnavailable::Absent && !pinned.is_empty() {
             let reason =
                 format!("{ENGINE_VARIABLE} must be `podman` or `docker`, and on the agent's PATH");
-            unavailable = EngineUnavailable::Broken { program: format!("`{pinned}`"), why: reason };
+            unavailable = EngineUnavailable::Broken { program: format!("`{pinned}`"), reason };
         }
         Err(unavailable)
     }
@@ -158,15 +157,15 @@ impl ContainerEngine {
     /// Returns the engine that a command built by [`Self::command`] invokes. Only that engine knows
     /// the container, even if another has been installed since. The engine is not queried, so it is
     /// suitable only for exec and removal.
-    pub fn of_command(argv: &[OsString]) -> Option<Self> {
+    pub fn from_command(argv: &[OsString]) -> Option<Self> {
         let program = PathBuf::from(argv.first()?);
         let name = program.file_name()?;
         let (kind, _) = ENGINES.into_iter().find(|(_, binary)| name == *binary)?;
         Some(Self::without_info(kind, program))
     }
 
-    /// Returns all installed engines without querying them, like [`Self::of_command`].
-    pub fn all() -> Vec<Self> {
+    /// Returns all installed engines without querying them, like [`Self::from_command`].
+    pub fn installed() -> Vec<Self> {
         let installed =
             ENGINES.into_iter().filter_map(|(kind, name)| Some((kind, find_on_path(name)?)));
         installed.map(|(kind, program)| Self::without_info(kind, program)).collect()
@@ -180,10 +179,10 @@ impl ContainerEngine {
             cdi_folders: Vec::new(),
             rootless: false,
             cgroup_manager: String::new(),
-            limits: true,
+            can_limit: true,
             init: None,
             store: None,
-            images: None,
+            image_index: None,
             runtime: None,
             vulnerable_runtimes: Vec::new(),
         }
@@ -201,13 +200,14 @@ impl ContainerEngine {
                 "{{.ServerVersion}} {{.CgroupDriver}} v{{.CgroupVersion}} {{.DockerRootDir}} {{.SecurityOptions}}"
             }
         };
-        let format = format!("{MARK}{template}");
-        let lines = engine.ask(["info", "--format", &format]).map_err(|error| match error {
-            EngineError::Refused { output, .. } => last_line(&output).to_owned(),
+        let format = format!("{OUTPUT_PREFIX}{template}");
+        let lines = engine.query(["info", "--format", &format]).map_err(|error| match error {
+            EngineError::Failed { output, .. } => last_line(&output).to_owned(),
             other => other.to_string(),
         })?;
 
-        let summary = lines.iter().find_map(|line| line.strip_prefix(MARK)).unwrap_or_default();
+        let summary =
+            lines.iter().find_map(|line| line.strip_prefix(OUTPUT_PREFIX)).unwrap_or_default();
         let mut words = summary.splitn(5, ' ');
         let mut next_word = || words.next().unwrap_or_default().to_owned();
         let (version, cgroup_manager, hierarchy, store, rootless) =
@@ -220,7 +220,7 @@ impl ContainerEngine {
         engine.rootless = rootless.contains("true") || rootless.contains("rootless");
         // Only systemd's v2 tree can be delegated to users. Otherwise rootless limits are rejected,
         // or ignored with a warning.
-        engine.limits = !engine.rootless || hierarchy == "v2" && cgroup_manager == "systemd";
+        engine.can_limit = !engine.rootless || hierarchy == "v2" && cgroup_manager == "systemd";
         (engine.version, engine.cgroup_manager, engine.store) =
             (version, cgroup_manager, Some(store.into()));
 
@@ -231,7 +231,7 @@ impl ContainerEngine {
                 || ["catatonit", "tini", "dumb-init"].into_iter().find_map(find_on_path);
             engine.init = standard_init.or_else(init_on_path);
             let value_after = |prefix| lines.iter().find_map(|line| line.strip_prefix(prefix));
-            engine.images = value_after("images:").map(PathBuf::from);
+            engine.image_index = value_after("images:").map(PathBuf::from);
             engine.runtime = value_after("runtime:").map(PathBuf::from);
             engine.cdi_folders = cdi::FOLDERS.map(PathBuf::from).into();
         } else {
@@ -247,9 +247,14 @@ impl ContainerEngine {
         if !self.is_at_least((25, 0)) {
             return Vec::new();
         }
-        let format = format!("{{{{range .CDISpecDirs}}}}{MARK}{{{{println .}}}}{{{{end}}}}");
-        let lines = self.ask(["info", "--format", &format]).unwrap_or_default();
-        lines.iter().filter_map(|line| line.strip_prefix(MARK)).map(PathBuf::from).collect()
+        let format =
+            format!("{{{{range .CDISpecDirs}}}}{OUTPUT_PREFIX}{{{{println .}}}}{{{{end}}}}");
+        let lines = self.query(["info", "--format", &format]).unwrap_or_default();
+        lines
+            .iter()
+            .filter_map(|line| line.strip_prefix(OUTPUT_PREFIX))
+            .map(PathBuf::from)
+            .collect()
     }
 
     /// Returns whether the engine has at least this major and minor version.
@@ -259,7 +264,7 @@ impl ContainerEngine {
 
     /// Returns the engine's name and version, such as `podman 4.3.1`.
     pub fn name(&self) -> String {
-        format!("{} {}", self.word(), self.version)
+        format!("{} {}", self.binary_name(), self.version)
     }
 
     /// Returns the directory in which the engine stores images, if known.
@@ -277,7 +282,7 @@ impl ContainerEngine {
         &self.program
     }
 
-    pub(super) fn word(&self) -> &'static str {
+    pub(super) fn binary_name(&self) -> &'static str {
         match self.kind {
             EngineKind::Podman => "podman",
             EngineKind::Docker => "docker",
@@ -307,27 +312,27 @@ impl ContainerEngine {
         let init = "an init (install catatonit): a stage that does not handle SIGTERM is killed after its grace period";
         let limits = "memory and process limits";
         let lacks_init = self.kind == EngineKind::Podman && self.init.is_none();
-        [lacks_init.then_some(init), (!self.limits).then_some(limits)].into_iter().flatten()
+        [lacks_init.then_some(init), (!self.can_limit).then_some(limits)].into_iter().flatten()
     }
 
     /// Returns the name of a worker's container.
-    pub(super) fn container(uid: &str) -> String {
+    pub(super) fn container_name(uid: &str) -> String {
         format!("{CONTAINER_PREFIX}{uid}")
     }
 
     /// Removes a worker's container, including its processes and anonymous volumes. A missing
     /// container is not an error. Blocks.
     pub fn remove(&self, uid: &str) -> Result<(), EngineError> {
-        let name = Self::container(uid);
+        let name = Self::container_name(uid);
         let removed = match self.kind {
             EngineKind::Podman => {
-                self.ask(["rm", "--force", "--volumes", "--ignore", "--time", "0", &name])
+                self.query(["rm", "--force", "--volumes", "--ignore", "--time", "0", &name])
             }
-            EngineKind::Docker => self.ask(["rm", "--force", "--volumes", &name]),
+            EngineKind::Docker => self.query(["rm", "--force", "--volumes", &name]),
         };
 
         match removed {
-            Err(EngineError::Refused { output, .. })
+            Err(EngineError::Failed { output, .. })
                 if output.to_lowercase().contains("no such container") =>
             {
                 Ok(())
@@ -339,9 +344,9 @@ impl ContainerEngine {
     /// Returns whether a process in a worker's exited container was OOM-killed. This is needed only
     /// for docker; with podman, the worker's own cgroup shows it. Blocks.
     pub fn ran_out_of_memory(&self, uid: &str) -> Result<bool, EngineError> {
-        let format = format!("{MARK}{{{{.State.OOMKilled}}}}");
-        let lines = self.ask(["inspect", "--format", &format, &Self::container(uid)])?;
-        Ok(lines.iter().any(|line| line.strip_prefix(MARK) == Some("true")))
+        let format = format!("{OUTPUT_PREFIX}{{{{.State.OOMKilled}}}}");
+        let lines = self.query(["inspect", "--format", &format, &Self::container_name(uid)])?;
+        Ok(lines.iter().any(|line| line.strip_prefix(OUTPUT_PREFIX) == Some("true")))
     }
 
     /// Removes a directory that the current user cannot remove because rootless containers gave
@@ -352,7 +357,8 @@ impl ContainerEngine {
             return None;
         }
 
-        let podman = Self::all().into_iter().find(|engine| engine.kind == EngineKind::Podman)?;
+        let podman =
+            Self::installed().into_iter().find(|engine| engine.kind == EngineKind::Podman)?;
         let words = ["unshare", "rm", "-rf", "--"].map(OsStr::new);
         let words = words.into_iter().chain([folder.as_os_str()]);
         Some(podman.run_engine_command(REMOVE_TIMEOUT, words).map(drop))
@@ -360,16 +366,17 @@ impl ContainerEngine {
 
     /// Returns the UIDs of an agent's workers that have a container, running or not.
     pub fn containers_of(&self, agent: &str) -> Result<Vec<String>, EngineError> {
-        let filter = format!("label={LABEL}={agent}");
-        let format = format!("{MARK}{{{{.Names}}}}");
-        let lines = self.ask(["ps", "--all", "--filter", &filter, "--format", &format])?;
-        let names =
-            lines.iter().filter_map(|line| line.strip_prefix(MARK)?.strip_prefix(CONTAINER_PREFIX));
+        let filter = format!("label={AGENT_LABEL}={agent}");
+        let format = format!("{OUTPUT_PREFIX}{{{{.Names}}}}");
+        let lines = self.query(["ps", "--all", "--filter", &filter, "--format", &format])?;
+        let names = lines
+            .iter()
+            .filter_map(|line| line.strip_prefix(OUTPUT_PREFIX)?.strip_prefix(CONTAINER_PREFIX));
         Ok(names.map(str::to_owned).collect())
     }
 
     /// Runs a quick engine command and returns its output lines.
-    pub(super) fn ask<A: AsRef<OsStr>>(
+    pub(super) fn query<A: AsRef<OsStr>>(
         &self,
         arguments: impl IntoIterator<Item = A>,
     ) -> Result<Vec<String>, EngineError> {
@@ -408,7 +415,7 @@ impl ContainerEngine {
         let arguments: Vec<OsString> =
             arguments.into_iter().map(|argument| argument.as_ref().to_owned()).collect();
         let dev_null = File::open("/dev/null").map_err(|source| StepError {
-            what: "open /dev/null for",
+            operation: "open /dev/null for",
             program: self.program.clone(),
             source,
         })?;
@@ -416,15 +423,15 @@ impl ContainerEngine {
 
         let command = || {
             let first = arguments.iter().take(2).map(|argument| argument.to_string_lossy());
-            let words: Vec<_> = std::iter::once(self.word().into()).chain(first).collect();
+            let words: Vec<_> = std::iter::once(self.binary_name().into()).chain(first).collect();
             words.join(" ")
         };
         Ok(match outcome {
             StepOutcome::Status(status, _) if status.success() => Ok(()),
             StepOutcome::Status(_, output) => {
-                Err(EngineError::Refused { command: command(), output })
+                Err(EngineError::Failed { command: command(), output })
             }
-            StepOutcome::Cancelled => Err(EngineError::Slow { command: command() }),
+            StepOutcome::Cancelled => Err(EngineError::TimedOut { command: command() }),
         })
     }
 }
@@ -440,10 +447,10 @@ impl ContainerEngine {
             cdi_folders: vec!["/etc/cdi".into()],
             rootless: false,
             cgroup_manager: "cgroupfs".into(),
-            limits: true,
+            can_limit: true,
             init: None,
             store: None,
-            images: None,
+            image_index: None,
             runtime: None,
             vulnerable_runtimes: Vec::new(),
         }
@@ -479,13 +486,13 @@ mod tests {
     #[test]
     fn container_engine_is_identified_from_start_command() {
         let kind = |program: &str| {
-            let engine = ContainerEngine::of_command(&[program.into(), "run".into()])?;
+            let engine = ContainerEngine::from_command(&[program.into(), "run".into()])?;
             Some((engine.kind, engine.program))
         };
         assert_eq!(kind("/usr/bin/docker"), Some((EngineKind::Docker, "/usr/bin/docker".into())));
         assert_eq!(kind("/opt/podman"), Some((EngineKind::Podman, "/opt/podman".into())));
         assert_eq!(kind("/bin/sh"), None);
-        assert_eq!(ContainerEngine::of_command(&[]), None);
+        assert_eq!(ContainerEngine::from_command(&[]), None);
     }
 
     #[test]

@@ -20,8 +20,8 @@ use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 
 use super::engine::ContainerEngine;
-use crate::processes::{self, MARK, VISIT};
-use crate::shim::export;
+use crate::processes::{self, EXEC_MARKER, WORKER_MARKER};
+use crate::shim::push_export_line;
 
 /// A variable that identifies the stage's process: every stage has it, and no earlier process in
 /// the container does.
@@ -45,7 +45,7 @@ pub struct ContainerExec<'a> {
     pub agent: &'a str,
     /// The directory for the named pipes. It must be mounted read-only at the same path in the
     /// container, or the stage could use a symlink to choose where the agent writes.
-    pub doors: &'a Path,
+    pub fifo_dir: &'a Path,
     /// The UID and GID of the container's processes. Set if this process is root, so that it makes
     /// them the pipe's owner.
     pub user: Option<(u32, u32)>,
@@ -75,11 +75,11 @@ impl ContainerEngine {
     ) -> io::Result<(Command, ExecProcesses)> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let name = format!("{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let fifo = exec.doors.join(&name);
+        let fifo = exec.fifo_dir.join(&name);
         create_env_fifo(&fifo, exec.user, export_script(exec))?;
 
         let session_processes =
-            ExecProcesses(format!("{}{name}/", ExecProcesses::of(exec.agent).0));
+            ExecProcesses(format!("{}{name}/", ExecProcesses::for_agent(exec.agent).0));
         let mut command = Command::new(self.program());
         command.args(["exec", "--interactive"]).env_clear().envs(client_env);
         if exec.has_terminal {
@@ -87,8 +87,10 @@ impl ContainerEngine {
         }
         // Clear the stage's marker variable, so that signals for the stage do not reach the exec
         // session.
-        command.arg(format!("--env={MARK}=")).arg(format!("--env={VISIT}={}", session_processes.0));
-        command.arg("--workdir").arg(exec.cwd).arg(Self::container(exec.uid));
+        command
+            .arg(format!("--env={WORKER_MARKER}="))
+            .arg(format!("--env={EXEC_MARKER}={}", session_processes.0));
+        command.arg("--workdir").arg(exec.cwd).arg(Self::container_name(exec.uid));
         command.args(["/bin/sh", "-c", ENTRY_SCRIPT, "sh"]).arg(fifo).args(exec.argv);
         Ok((command, session_processes))
     }
@@ -97,7 +99,7 @@ impl ContainerEngine {
 impl ExecProcesses {
     /// Selects the processes of all of an agent's exec sessions, including those from before a
     /// restart.
-    pub fn of(agent: &str) -> Self {
+    pub fn for_agent(agent: &str) -> Self {
         Self(format!("{agent}/"))
     }
 
@@ -178,8 +180,11 @@ fn export_script(exec: &ContainerExec<'_>) -> Vec<u8> {
     for (name, value) in pairs.chain(overrides) {
         // An invalid name would make the shell exit. The exec session also keeps its own marker
         // variables.
-        if is_variable_name(name) && name != MARK.as_bytes() && name != VISIT.as_bytes() {
-            export(&mut text, name, value);
+        if is_variable_name(name)
+            && name != WORKER_MARKER.as_bytes()
+            && name != EXEC_MARKER.as_bytes()
+        {
+            push_export_line(&mut text, name, value);
         }
     }
     text
@@ -216,7 +221,7 @@ mod tests {
         let exec = ContainerExec {
             uid: "nobody",
             agent: "me",
-            doors: doors.path(),
+            fifo_dir: doors.path(),
             user: None,
             cwd: Path::new("/w"),
             argv: &argv,
@@ -247,7 +252,7 @@ mod tests {
         let agent = format!("test-{}", std::process::id());
         let exec = |name: &str| {
             let mut command = Command::new("sleep");
-            command.arg("60").env(VISIT, format!("{agent}/{name}/")).spawn().expect("it runs")
+            command.arg("60").env(EXEC_MARKER, format!("{agent}/{name}/")).spawn().expect("it runs")
         };
         let (mut first, mut second) = (exec("1-1"), exec("1-10"));
         // A process's environment appears in `/proc` only after it has called exec.
@@ -261,7 +266,7 @@ mod tests {
         ExecProcesses(format!("{agent}/1-1/")).signal(Signal::SIGKILL);
         assert_eq!(first.wait().expect("waited").signal(), Some(9));
         assert!(second.try_wait().expect("looked").is_none(), "it is of another visit");
-        ExecProcesses::of(&agent).signal(Signal::SIGKILL);
+        ExecProcesses::for_agent(&agent).signal(Signal::SIGKILL);
         assert_eq!(second.wait().expect("waited").signal(), Some(9));
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use runyard_types::{Digest, ImageRef};
 
-use super::engine::{ContainerEngine, EngineError, EngineKind, MARK, last_line};
+use super::engine::{ContainerEngine, EngineError, EngineKind, OUTPUT_PREFIX, last_line};
 
 /// An inspect template that prints an image's working directory, a space, and the words of its
 /// command. Each is hex-encoded because it may contain any byte.
@@ -47,7 +47,7 @@ pub enum ImagePullError {
     },
     /// The registry has no such image.
     #[error("image {image} not found in {registry} ({message})")]
-    Unknown {
+    NotFound {
         /// The image.
         image: String,
         /// The registry that was queried.
@@ -60,7 +60,7 @@ pub enum ImagePullError {
         "not enough disk space on this node for image {image} ({message}); `{program} image prune --all` \
          removes unused images"
     )]
-    Full {
+    DiskFull {
         /// The image.
         image: String,
         /// The engine: podman or docker.
@@ -89,14 +89,14 @@ pub enum ImagePullError {
 impl ImagePullError {
     /// Returns whether this is a user error (a wrong image name) rather than a problem with the
     /// node or the registry.
-    pub fn is_users(&self) -> bool {
-        matches!(self, Self::Unknown { .. })
+    pub fn is_user_error(&self) -> bool {
+        matches!(self, Self::NotFound { .. })
     }
 
     /// Returns whether the error is permanent rather than transient: the registry responded, and
     /// would respond the same to a prompt retry.
-    pub fn is_final(&self) -> bool {
-        matches!(self, Self::Unknown { .. } | Self::Denied { .. })
+    pub fn is_permanent(&self) -> bool {
+        matches!(self, Self::NotFound { .. } | Self::Denied { .. })
     }
 }
 
@@ -105,8 +105,8 @@ impl ContainerEngine {
     pub fn has_image(&self, image: &ImageRef) -> bool {
         let image = image.to_string();
         let result = match self.kind {
-            EngineKind::Podman => self.ask(["image", "exists", &image]),
-            EngineKind::Docker => self.ask(["image", "inspect", "--format", ".", &image]),
+            EngineKind::Podman => self.query(["image", "exists", &image]),
+            EngineKind::Docker => self.query(["image", "inspect", "--format", ".", &image]),
         };
         result.is_ok()
     }
@@ -120,7 +120,7 @@ impl ContainerEngine {
             Ok(lines) => lines,
             Err(error) => {
                 return match self.classify_error(image, &error) {
-                    ImagePullError::Unknown { .. } => Ok(None),
+                    ImagePullError::NotFound { .. } => Ok(None),
                     other => Err(other),
                 };
             }
@@ -136,16 +136,17 @@ impl ContainerEngine {
 
     /// Removes an image from this node. The engine refuses if a container still uses it. Blocks.
     pub fn remove_image(&self, image: &ImageRef) -> Result<(), EngineError> {
-        self.ask(["image", "rm", &image.to_string()]).map(drop)
+        self.query(["image", "rm", &image.to_string()]).map(drop)
     }
 
     /// Returns the default command of an image that is present on this node. Blocks.
-    pub fn program_of(&self, image: &ImageRef) -> Result<ImageEntrypoint, ImagePullError> {
-        let format = format!("{MARK}{ENTRYPOINT_TEMPLATE}");
-        let output = self.ask(["image", "inspect", "--format", &format, &image.to_string()]);
+    pub fn image_entrypoint(&self, image: &ImageRef) -> Result<ImageEntrypoint, ImagePullError> {
+        let format = format!("{OUTPUT_PREFIX}{ENTRYPOINT_TEMPLATE}");
+        let output = self.query(["image", "inspect", "--format", &format, &image.to_string()]);
         let lines = output.map_err(|error| self.classify_error(image, &error))?;
 
-        let entrypoint = lines.iter().find_map(|line| parse_entrypoint(line.strip_prefix(MARK)?));
+        let entrypoint =
+            lines.iter().find_map(|line| parse_entrypoint(line.strip_prefix(OUTPUT_PREFIX)?));
         entrypoint.ok_or_else(|| ImagePullError::Failed {
             image: image.to_string(),
             registry: image.registry().to_owned(),
@@ -165,7 +166,7 @@ impl ContainerEngine {
         let pulled = self.run(["pull", &image.to_string()], log);
         match pulled.map_err(EngineError::from) {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(EngineError::Slow { .. })) => {
+            Ok(Err(EngineError::TimedOut { .. })) => {
                 Err(ImagePullError::Cancelled { image: image.to_string() })
             }
             Ok(Err(error)) | Err(error) => Err(self.classify_error(image, &error)),
@@ -213,7 +214,7 @@ impl ContainerEngine {
             EngineKind::Podman => "{{.Digest}}",
             EngineKind::Docker => "{{range .RepoDigests}}{{println .}}{{end}}",
         };
-        self.ask(["image", "inspect", "--format", format, &image.to_string()])
+        self.query(["image", "inspect", "--format", format, &image.to_string()])
     }
 
     /// Queries the registry through a temporary manifest list. To add an image to a list, podman
@@ -221,28 +222,28 @@ impl ContainerEngine {
     fn remote_digest(&self, image: &ImageRef) -> Result<Vec<String>, EngineError> {
         let list = format!("localhost/runyard-question:{}", nix::unistd::gettid());
         // An interrupted query may have left a list with this name.
-        let _ = self.ask(["manifest", "rm", &list]);
+        let _ = self.query(["manifest", "rm", &list]);
         let output = self
-            .ask(["manifest", "create", &list, &format!("docker://{image}")])
-            .and_then(|_| self.ask(["manifest", "inspect", &list]));
-        let _ = self.ask(["manifest", "rm", &list]);
+            .query(["manifest", "create", &list, &format!("docker://{image}")])
+            .and_then(|_| self.query(["manifest", "inspect", &list]));
+        let _ = self.query(["manifest", "rm", &list]);
         output
     }
 
     /// Classifies an engine error as an `ImagePullError`.
     fn classify_error(&self, image: &ImageRef, error: &EngineError) -> ImagePullError {
         let message = match error {
-            EngineError::Refused { output, .. } => last_line(output).to_owned(),
+            EngineError::Failed { output, .. } => last_line(output).to_owned(),
             other => other.to_string(),
         };
         let registry = image.registry().to_owned();
-        let program = self.word();
+        let program = self.binary_name();
         let image = image.to_string();
 
         let lowercase = message.to_lowercase();
         let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| lowercase.contains(phrase));
         if mentions(&["no space left", "disk quota"]) {
-            ImagePullError::Full { image, program, message }
+            ImagePullError::DiskFull { image, program, message }
         } else if mentions(&["unauthorized", "denied", "authentication required"]) {
             ImagePullError::Denied { image, registry, program, message }
         } else if mentions(&[
@@ -252,7 +253,7 @@ impl ContainerEngine {
             "no such image",
             "image not known",
         ]) {
-            ImagePullError::Unknown { image, registry, message }
+            ImagePullError::NotFound { image, registry, message }
         } else {
             ImagePullError::Failed { image, registry, message }
         }

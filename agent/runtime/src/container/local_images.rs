@@ -64,7 +64,7 @@ impl ContainerEngine {
     /// Returns a stamp that changes whenever a local image is created, tagged or removed. Returns
     /// `None` if that cannot be detected.
     fn image_store_stamp(&self) -> Option<FileStamp> {
-        let metadata = self.images.as_ref()?.metadata().ok()?;
+        let metadata = self.image_index.as_ref()?.metadata().ok()?;
         Some((metadata.ino(), metadata.mtime(), metadata.mtime_nsec(), metadata.size()))
     }
 }
@@ -86,7 +86,7 @@ mod tests {
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755))
             .expect("changed");
         let mut engine = ContainerEngine::fake_engine(EngineKind::Podman);
-        (engine.program, engine.images) = (program, Some(images.clone()));
+        (engine.program, engine.image_index) = (program, Some(images.clone()));
         let names = LocalImageCache::default();
         let asked = || std::fs::read(&calls).map_or(0, |calls| calls.len());
         let image = ImageRef::parse("localhost/trainer:latest").expect("an image");

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use super::engine::{ContainerEngine, EngineError, EngineKind, MARK, last_line};
+use super::engine::{ContainerEngine, EngineError, EngineKind, OUTPUT_PREFIX, last_line};
 use super::host_devices::{HostDevices, HostProblem};
 
 /// Time allowed for the check. `runyard doctor` waits ten seconds, of which cleanup needs some.
@@ -45,7 +45,7 @@ impl ContainerEngine {
         let mut options = self.gpu_options(host, gpus).map_err(no_gpu_support)?;
         options.extend(self.rdma_options(host, true, !gpus.is_empty()));
 
-        let engine = self.word();
+        let engine = self.binary_name();
         match self.start_any_image(&options) {
             Ok(false) if !gpus.is_empty() => Err(match self.gpu_problem(host, gpus) {
                 Some(cause) => no_gpu_support(cause),
@@ -60,7 +60,7 @@ impl ContainerEngine {
             Ok(started) => Ok(started),
             Err(error) => {
                 let reason = match &error {
-                    EngineError::Refused { output, .. } => error_line(output).to_owned(),
+                    EngineError::Failed { output, .. } => error_line(output).to_owned(),
                     other => other.to_string(),
                 };
                 let remedy = match gpus {
@@ -79,15 +79,15 @@ impl ContainerEngine {
     fn start_any_image(&self, options: &[String]) -> Result<bool, EngineError> {
         static NEXT_CHECK: AtomicU32 = AtomicU32::new(0);
         let started = Instant::now();
-        let format = format!("{MARK}{{{{.ID}}}}");
+        let format = format!("{OUTPUT_PREFIX}{{{{.ID}}}}");
         let listing = self.run_engine_command(TIMEOUT, ["images", "--format", &format])?;
         let mut images: Vec<&str> =
-            listing.iter().filter_map(|line| line.strip_prefix(MARK)).collect();
+            listing.iter().filter_map(|line| line.strip_prefix(OUTPUT_PREFIX)).collect();
         images.dedup();
 
         for image in images.into_iter().take(IMAGES_MAX) {
             let number = NEXT_CHECK.fetch_add(1, Ordering::Relaxed);
-            let name = Self::container(&format!("doctor-{}-{number}", std::process::id()));
+            let name = Self::container_name(&format!("doctor-{}-{number}", std::process::id()));
             let mut argv = vec!["run", "--rm", "--pull=never", "--name", &name, "--network=none"];
             argv.extend(["--user=0:0", "--cap-drop=all", "--no-healthcheck"]);
             argv.extend(["--security-opt=no-new-privileges", "--security-opt=label=disable"]);
@@ -98,8 +98,8 @@ impl ContainerEngine {
 
             match self.run_engine_command(TIMEOUT.saturating_sub(started.elapsed()), argv) {
                 Ok(_) => return Ok(true),
-                Err(EngineError::Refused { output, .. }) if output.contains("/bin/sh") => {}
-                Err(error @ EngineError::Slow { .. }) => {
+                Err(EngineError::Failed { output, .. }) if output.contains("/bin/sh") => {}
+                Err(error @ EngineError::TimedOut { .. }) => {
                     // Only the client was killed. The timeout is reported either way.
                     let _ = self.run_engine_command(CLEANUP_TIMEOUT, ["rm", "--force", &name]);
                     return Err(error);

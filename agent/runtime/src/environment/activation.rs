@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn activation_prepends_search_paths_and_keeps_the_variables_of_the_stage() {
-        let before = BuildVariables::of(&[("PATH", "/bin"), ("HOME", "/s")]);
+        let before = BuildVariables::from_pairs(&[("PATH", "/bin"), ("HOME", "/s")]);
         let after = "PATH=/e/bin:/s/condabin:/bin\0HOME=/s\0PWD=/s\0CONDA_PREFIX=/e\0\
                      LD_LIBRARY_PATH=/e/lib:\0CC=cc\0CUDA_HOME=/e\0";
         let activation = Activation::from_difference(&before, after, Path::new("/s"));

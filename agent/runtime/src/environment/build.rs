@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::activation::Activation;
-use super::files::{conda_packages, failed, place, read_text};
+use super::files::{conda_packages, io_error, read_text, replace_file};
 use super::install::PackageInstaller;
 use super::plan::{BuildPlan, InterpreterSource};
 use super::step_runner::StepRunner;
@@ -16,10 +16,10 @@ use super::variables::BuildVariables;
 use super::{EnvironmentError, EnvironmentSpec, conda};
 use crate::spec::UnixUser;
 use crate::worker::sync_file_system;
-use crate::workspace::give;
+use crate::workspace::chown_recursively;
 
 /// The file that marks an environment as complete. It holds the interpreter's version and path.
-pub(super) const COMPLETE: &str = ".complete";
+pub(super) const COMPLETE_MARKER: &str = ".complete";
 /// The file that holds a conda environment's [`Activation`].
 const ACTIVATION_FILE: &str = ".activation";
 
@@ -32,7 +32,7 @@ pub(super) fn build(
     let StepRunner { path, scratch, .. } = *runner;
     let account = runner.host.account();
     for (folder, mode) in [(path, 0o777), (scratch, 0o700)] {
-        DirBuilder::new().mode(mode).create(folder).map_err(failed("create", folder))?;
+        DirBuilder::new().mode(mode).create(folder).map_err(io_error("create", folder))?;
         if let Some(account) = account {
             set_owner(folder, &account.user)?;
         }
@@ -56,23 +56,23 @@ pub(super) fn build(
     if account.is_some() {
         set_owner(path, &UnixUser::default())?;
     }
-    runner.masker.scrub(path).map_err(failed("remove the secrets from", path))?;
+    runner.masker.scrub(path).map_err(io_error("remove the secrets from", path))?;
     let file = path.join(ACTIVATION_FILE);
-    place(&file, activation.encode().as_bytes()).map_err(failed("write", &file))?;
+    replace_file(&file, activation.encode().as_bytes()).map_err(io_error("write", &file))?;
 
     // Sync before writing the marker. The contents are never verified again, so a crash must not
     // leave the marker without them.
-    sync_file_system(path).map_err(failed("sync", path))?;
+    sync_file_system(path).map_err(io_error("sync", path))?;
     let python = interpreter(path, &plan.interpreter);
-    let marker = path.join(COMPLETE);
+    let marker = path.join(COMPLETE_MARKER);
     let text = format!("{}\n{}\n", python.version, python.path.display());
-    place(&marker, text.as_bytes()).map_err(failed("write", &marker))
+    replace_file(&marker, text.as_bytes()).map_err(io_error("write", &marker))
 }
 
 /// Returns the interpreter and activation of an environment that is fully built and whose
 /// interpreter still exists.
 pub(super) fn open_complete(path: &Path) -> Option<(PythonInterpreter, Activation)> {
-    let marker = read_text(&path.join(COMPLETE)).ok()?;
+    let marker = read_text(&path.join(COMPLETE_MARKER)).ok()?;
     let (version, python) = marker.strip_suffix('\n')?.split_once('\n')?;
     let python = PythonInterpreter { path: python.into(), version: version.into() };
     let activation = Activation::decode(&read_text(&path.join(ACTIVATION_FILE)).ok()?);
@@ -161,5 +161,6 @@ fn interpreter(path: &Path, source: &InterpreterSource) -> PythonInterpreter {
 }
 
 fn set_owner(path: &Path, user: &UnixUser) -> Result<(), EnvironmentError> {
-    give(path, user).map_err(|error| failed("change the owner of", path)(io::Error::other(error)))
+    chown_recursively(path, user)
+        .map_err(|error| io_error("change the owner of", path)(io::Error::other(error)))
 }

@@ -9,9 +9,9 @@ use std::time::{Duration, SystemTime};
 
 use nix::fcntl::{Flock, FlockArg};
 
-use super::build::{COMPLETE, build, open_complete};
+use super::build::{COMPLETE_MARKER, build, open_complete};
 use super::credentials::TextMasker;
-use super::files::{failed, scratch_dir};
+use super::files::{io_error, scratch_dir};
 use super::plan::BuildHost;
 use super::step_runner::StepRunner;
 use super::variables::BuildVariables;
@@ -55,7 +55,7 @@ impl EnvironmentCache {
     /// Returns the cache in `dir`, which is created when needed.
     pub fn new(dir: PathBuf) -> Self {
         let variables = BuildVariables(std::env::vars_os().collect());
-        Self { dir, host: BuildHost { variables, builder: None, scope: None, secrets: None } }
+        Self { dir, host: BuildHost { variables, build_user: None, scope: None, secrets: None } }
     }
 
     /// Finds tools and their configuration through `variables` instead of this process's own.
@@ -78,7 +78,7 @@ impl EnvironmentCache {
     /// environments are read-only for stages, even those that run as the same user. Requires root.
     #[must_use]
     pub fn with_build_user(mut self, builder: Option<(Account, PathBuf)>) -> Self {
-        self.host.builder = builder;
+        self.host.build_user = builder;
         self
     }
 
@@ -124,11 +124,11 @@ impl EnvironmentCache {
             pin: EnvironmentPin(lock),
         };
 
-        std::fs::create_dir_all(&self.dir).map_err(failed("create", &self.dir))?;
+        std::fs::create_dir_all(&self.dir).map_err(io_error("create", &self.dir))?;
         loop {
             let lock = self.wait_for_lock(key, FlockArg::LockSharedNonblock, &mut log)?;
             if let Some(complete) = open_complete(path) {
-                touch(&path.join(COMPLETE)).map_err(failed("stamp", path))?;
+                touch(&path.join(COMPLETE_MARKER)).map_err(io_error("stamp", path))?;
                 return Ok(to_environment(complete, lock, true));
             }
             drop(lock);
@@ -145,7 +145,7 @@ impl EnvironmentCache {
             let mut runner =
                 StepRunner { key, path, scratch, host, masker, lock: &lock, log: &mut log };
             let result = build(&mut runner, spec, &plan)
-                .and_then(|()| remove_all(scratch).map_err(failed("remove", scratch)));
+                .and_then(|()| remove_all(scratch).map_err(io_error("remove", scratch)));
             if let Err(error) = result {
                 let _ = remove_environment(path);
                 return Err(error);
@@ -155,7 +155,7 @@ impl EnvironmentCache {
             // exposed to eviction. The conversion is not atomic, but only another requester can get
             // the lock in the gap.
             lock.relock(FlockArg::LockShared)
-                .map_err(|errno| failed("lock", path)(io::Error::from(errno)))?;
+                .map_err(|errno| io_error("lock", path)(io::Error::from(errno)))?;
             if let Some(complete) = open_complete(path) {
                 return Ok(to_environment(complete, lock, false));
             }
@@ -190,10 +190,10 @@ impl EnvironmentCache {
         // The lock file is also the stdin of each build step, so it must be readable and stays
         // empty.
         let file = File::options().create(true).read(true).append(true).open(&path);
-        match Flock::lock(file.map_err(failed("open", &path))?, mode) {
+        match Flock::lock(file.map_err(io_error("open", &path))?, mode) {
             Ok(lock) => Ok(Some(lock)),
             Err((_, nix::errno::Errno::EWOULDBLOCK | nix::errno::Errno::EINTR)) => Ok(None),
-            Err((_, errno)) => Err(failed("lock", &path)(errno.into())),
+            Err((_, errno)) => Err(io_error("lock", &path)(errno.into())),
         }
     }
 }
@@ -201,9 +201,9 @@ impl EnvironmentCache {
 /// Removes an environment and the temporary files of its build, as far as they exist.
 pub(super) fn remove_environment(path: &Path) -> Result<(), EnvironmentError> {
     // Remove the marker first, so that a partly removed environment does not look complete.
-    let _ = std::fs::remove_file(path.join(COMPLETE));
+    let _ = std::fs::remove_file(path.join(COMPLETE_MARKER));
     for folder in [scratch_dir(path).as_path(), path].into_iter().filter(|folder| folder.exists()) {
-        remove_all(folder).map_err(failed("remove", folder))?;
+        remove_all(folder).map_err(io_error("remove", folder))?;
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::activation::Activation;
-use super::files::{failed, read_text};
+use super::files::{io_error, read_text};
 use super::spec::quoted;
 use super::step_runner::StepRunner;
 use super::variables::BuildVariables;
@@ -41,12 +41,12 @@ pub(super) fn create(
     print_env.args(["/bin/sh", "-c", "env -0 >\"$0\""]).arg(&listing);
     let tail = runner.run(&mut print_env, &before, "run env")?;
 
-    let after = read_text(&listing).map_err(failed("read", &listing))?;
+    let after = read_text(&listing).map_err(io_error("read", &listing))?;
     // micromamba runs the command, and succeeds, even if the activation fails.
     if !after.split('\0').any(|pair| pair.starts_with("CONDA_PREFIX=")) {
         let key = runner.key.to_owned();
         let step = format!("{} run env", micromamba.display());
-        return Err(EnvironmentError::Step { key, step, how: "not activated".into(), tail });
+        return Err(EnvironmentError::Step { key, step, status: "not activated".into(), tail });
     }
     Ok(Activation::from_difference(&before, &after, runner.scratch))
 }

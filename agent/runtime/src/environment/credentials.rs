@@ -7,8 +7,8 @@ use std::path::Path;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::files::{place, read_text};
-use super::spec::references;
+use super::files::{read_text, replace_file};
+use super::spec::variable_references;
 use super::variables::BuildVariables;
 use crate::secrets::{SecretMasker, StageSecrets};
 
@@ -47,14 +47,14 @@ impl TextMasker {
         let mut forms = Vec::new();
         for (_, value) in secrets.into_iter().flat_map(|secrets| &secrets.values) {
             forms.extend([value.clone(), percent_encoded(value)]);
-            let passwords = logins(value).filter_map(|login| value[login].rsplit(':').next());
+            let passwords = login_ranges(value).filter_map(|login| value[login].rsplit(':').next());
             forms.extend(
                 passwords.filter(|password| password.len() >= PASSWORD_MIN).map(str::to_owned),
             );
         }
 
         let pairs: Vec<_> = forms.into_iter().map(|form| (String::new(), form)).collect();
-        Self(StageSecrets::from_pairs(&pairs).mask(&[]))
+        Self(StageSecrets::from_pairs(&pairs).masker(&[]))
     }
 
     pub(super) fn mask(&mut self, text: &str) -> String {
@@ -81,7 +81,7 @@ impl TextMasker {
                 let text = read_text(&path)?;
                 let masked = self.mask(&text);
                 if masked != text {
-                    place(&path, masked.as_bytes())?;
+                    replace_file(&path, masked.as_bytes())?;
                 }
             }
         }
@@ -90,7 +90,7 @@ impl TextMasker {
 }
 
 /// Returns the position of the `USER:PASSWORD` of each URL in `text`.
-pub(crate) fn logins(text: &str) -> impl Iterator<Item = Range<usize>> {
+pub(crate) fn login_ranges(text: &str) -> impl Iterator<Item = Range<usize>> {
     text.match_indices("://").filter_map(|(scheme_end, _)| {
         let authority = text[scheme_end + 3..].split(['/', '"', ' ', '\n']).next()?;
         Some(scheme_end + 3..scheme_end + 3 + authority.rfind('@')?)
@@ -101,7 +101,7 @@ pub(crate) fn logins(text: &str) -> impl Iterator<Item = Range<usize>> {
 pub(super) fn without_logins(text: &str) -> String {
     let mut stripped = String::new();
     let mut copied_until = 0;
-    for login in logins(text) {
+    for login in login_ranges(text) {
         stripped.push_str(&text[copied_until..login.start]);
         copied_until = login.end + 1;
     }
@@ -128,9 +128,9 @@ pub(super) fn hide_git_login(
     variables: &mut BuildVariables,
 ) -> String {
     let is_secret = |name: &str| secrets.values.iter().any(|(secret, _)| secret == name);
-    let positions = requirement.find("git+http").zip(logins(requirement).next());
+    let positions = requirement.find("git+http").zip(login_ranges(requirement).next());
     let Some((start, login)) = positions.filter(|(start, login)| {
-        *start < login.start && references(&requirement[login.clone()]).any(is_secret)
+        *start < login.start && variable_references(&requirement[login.clone()]).any(is_secret)
     }) else {
         return requirement.to_owned();
     };
@@ -199,7 +199,7 @@ mod tests {
         if runyard_testkit::skip_without(&["git"]) {
             return;
         }
-        let mut variables = BuildVariables::of(&[("T", "se%40cret1")]);
+        let mut variables = BuildVariables::from_pairs(&[("T", "se%40cret1")]);
         let mut hide = |line| hide_git_login(line, &secrets("se%40cret1"), &mut variables);
         let hidden = hide("a @ git+https://ci:${T}@host.invalid/o/a.git@main#subdirectory=x");
         assert_eq!(hidden, "a @ git+https://host.invalid/o/a.git@main#subdirectory=x");

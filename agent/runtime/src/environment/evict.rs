@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use nix::fcntl::FlockArg;
 
-use super::build::COMPLETE;
+use super::build::COMPLETE_MARKER;
 use super::cache::remove_environment;
 use super::files::scratch_dir;
 use super::key::is_key;
@@ -20,7 +20,7 @@ pub struct EvictionSummary {
     /// Bytes freed on disk.
     pub freed_bytes: u64,
     /// Bytes that remain, including environments in use.
-    pub left_bytes: u64,
+    pub remaining_bytes: u64,
 }
 
 /// An entry in the environment cache.
@@ -31,7 +31,7 @@ pub struct CachedEnvironment {
     /// Bytes on disk.
     pub bytes: u64,
     /// When the environment was last requested, or the Unix epoch if it is incomplete.
-    pub used: SystemTime,
+    pub last_used: SystemTime,
     /// Whether a worker uses the environment or it is being built.
     pub in_use: bool,
 }
@@ -52,18 +52,21 @@ impl EnvironmentCache {
     /// only the top-level directory.
     pub fn idle(&self) -> Vec<(SystemTime, String)> {
         let idle = self.scan(|_| 0).into_iter().filter(|environment| !environment.in_use);
-        idle.map(|environment| (environment.used, environment.key)).collect()
+        idle.map(|environment| (environment.last_used, environment.key)).collect()
     }
 
     fn scan(&self, measure: impl Fn(&Path) -> u64) -> Vec<CachedEnvironment> {
         let Ok(entries) = std::fs::read_dir(&self.dir) else { return Vec::new() };
         let describe = |entry: std::fs::DirEntry| {
-            let last_used =
-                entry.path().join(COMPLETE).metadata().and_then(|metadata| metadata.modified());
+            let last_used = entry
+                .path()
+                .join(COMPLETE_MARKER)
+                .metadata()
+                .and_then(|metadata| metadata.modified());
             let key = entry.file_name().to_string_lossy().into_owned();
             CachedEnvironment {
                 bytes: measure(&entry.path()) + measure(&scratch_dir(&entry.path())),
-                used: last_used.unwrap_or(SystemTime::UNIX_EPOCH),
+                last_used: last_used.unwrap_or(SystemTime::UNIX_EPOCH),
                 in_use: !matches!(self.lock(&key, FlockArg::LockExclusiveNonblock), Ok(Some(_))),
                 key,
             }
@@ -74,7 +77,7 @@ impl EnvironmentCache {
 
         let mut environments: Vec<CachedEnvironment> =
             entries.flatten().filter(is_environment).map(describe).collect();
-        environments.sort_by(|a, b| (a.used, &a.key).cmp(&(b.used, &b.key)));
+        environments.sort_by(|a, b| (a.last_used, &a.key).cmp(&(b.last_used, &b.key)));
         environments
     }
 
@@ -84,17 +87,17 @@ impl EnvironmentCache {
     pub fn evict(&self, limit_bytes: u64) -> EvictionSummary {
         let environments = self.list();
         let mut summary = EvictionSummary {
-            left_bytes: environments.iter().map(|environment| environment.bytes).sum(),
+            remaining_bytes: environments.iter().map(|environment| environment.bytes).sum(),
             ..EvictionSummary::default()
         };
 
         for environment in environments {
-            if summary.left_bytes <= limit_bytes {
+            if summary.remaining_bytes <= limit_bytes {
                 break;
             }
             match self.remove(&environment.key) {
                 Ok(true) => {
-                    summary.left_bytes -= environment.bytes;
+                    summary.remaining_bytes -= environment.bytes;
                     summary.freed_bytes += environment.bytes;
                     summary.keys.push(environment.key);
                 }

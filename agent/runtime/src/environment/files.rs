@@ -12,7 +12,7 @@ const TEXT_BYTES_MAX: u64 = 256 << 20;
 
 /// Replaces a file without following symlinks, which the build user could have left in the
 /// directory.
-pub(super) fn place(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(super) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => File::create_new(path)?.write_all(bytes),
@@ -55,9 +55,9 @@ pub(super) fn scratch_dir(environment: &Path) -> PathBuf {
     environment.with_extension("build")
 }
 
-pub(super) fn failed<'a>(
+pub(super) fn io_error<'a>(
     operation: &'static str,
     path: &'a Path,
 ) -> impl FnOnce(io::Error) -> EnvironmentError + 'a {
-    move |source| EnvironmentError::Io { what: operation, path: path.to_path_buf(), source }
+    move |source| EnvironmentError::Io { operation, path: path.to_path_buf(), source }
 }

@@ -148,7 +148,7 @@ impl IndexSettings {
     }
 
     /// Passes the settings to uv, and returns the flags for those that have no variable.
-    pub(super) fn give_to_uv(&self, variables: &mut BuildVariables) -> &'static [&'static str] {
+    pub(super) fn configure_uv(&self, variables: &mut BuildVariables) -> &'static [&'static str] {
         variables.remove(&["UV_INDEX_URL", "UV_EXTRA_INDEX_URL"]);
         for (name, value) in [
             ("UV_DEFAULT_INDEX", self.default.clone().unwrap_or_default()),
@@ -173,7 +173,7 @@ impl IndexSettings {
     /// Passes the settings to pip, and returns the lines that must start its requirements file.
     /// Only there does an index replace the extra ones of pip.conf. The lines refer to variables,
     /// so that no credential is written to the file.
-    pub(super) fn give_to_pip(&self, variables: &mut BuildVariables) -> String {
+    pub(super) fn configure_pip(&self, variables: &mut BuildVariables) -> String {
         let options = (self.default.iter().map(|url| ("--index-url", url)))
             .chain(self.extra.iter().map(|url| ("--extra-index-url", url)))
             .chain(self.find_links.iter().map(|url| ("--find-links", url)))
@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     fn settings(host: &[(&str, &str)], index: Option<&str>, list: &str) -> IndexSettings {
-        let mut variables = BuildVariables::of(host);
+        let mut variables = BuildVariables::from_pairs(host);
         variables.set("PIP_CONFIG_FILE", "/dev/null");
         let spec = EnvironmentSpec {
             requirements: list.into(),

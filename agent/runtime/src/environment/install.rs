@@ -88,7 +88,7 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
         }
 
         let mut variables = self.variables.clone();
-        let flags = self.settings.give_to_uv(&mut variables);
+        let flags = self.settings.configure_uv(&mut variables);
         runner.try_run(uv_install(uv, runner).args(flags).arg("pip"), &variables).map(drop)
     }
 
@@ -197,14 +197,14 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
         let (mut command, header) = match self.uv {
             Some(uv) => {
                 let mut command = uv_install(uv, runner);
-                command.args(settings.give_to_uv(&mut variables));
+                command.args(settings.configure_uv(&mut variables));
                 (command, String::new())
             }
             None => {
                 let mut command = Command::new(runner.python());
                 command.args(["-m", "pip", "install", "--disable-pip-version-check", "--no-input"]);
                 command.args(["--no-color", "--progress-bar", "off", "--compile"]);
-                (command, settings.give_to_pip(&mut variables))
+                (command, settings.configure_pip(&mut variables))
             }
         };
 

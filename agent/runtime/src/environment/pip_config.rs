@@ -63,7 +63,7 @@ impl PipConfig {
 /// Reads a configuration file with the permissions of `user`. Returns `None` if it cannot be read.
 pub(super) fn read_config(path: &Path, user: Option<&Account>) -> Option<String> {
     let read = || read_text(&path.canonicalize().ok()?).ok();
-    user.map_or_else(read, |user| user.reading(read).ok()?)
+    user.map_or_else(read, |user| user.with_fs_identity(read).ok()?)
 }
 
 /// Returns pip's configuration files, in increasing order of priority.

@@ -16,7 +16,7 @@ use crate::account::Account;
 pub(super) struct BuildHost {
     pub(super) variables: BuildVariables,
     /// The build user and its home, if it is not this process's user.
-    pub(super) builder: Option<(Account, PathBuf)>,
+    pub(super) build_user: Option<(Account, PathBuf)>,
     pub(super) scope: Option<CacheScope>,
     pub(super) secrets: Option<BuildSecrets>,
 }
@@ -49,7 +49,7 @@ pub(super) struct BuildPlan {
 
 impl BuildHost {
     pub(super) fn account(&self) -> Option<&Account> {
-        self.builder.as_ref().map(|(account, _)| account)
+        self.build_user.as_ref().map(|(account, _)| account)
     }
 
     pub(super) fn find_program(&self, name: &str) -> Option<PathBuf> {
@@ -128,7 +128,7 @@ impl BuildHost {
         variables.remove(&["PYTHONDONTWRITEBYTECODE", "PYTHONHOME", "PYTHONPATH", "VIRTUAL_ENV"]);
         variables.remove(&["CONDA_PREFIX", "CONDA_DEFAULT_ENV", "CONDA_SHLVL"]);
 
-        if let Some((account, home)) = &self.builder {
+        if let Some((account, home)) = &self.build_user {
             variables.remove(&["XDG_CACHE_HOME", "MAMBA_ROOT_PREFIX"]);
             variables.set("HOME", home);
             variables.set("USER", &account.name);

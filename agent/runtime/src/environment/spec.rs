@@ -76,7 +76,7 @@ impl EnvironmentSpec {
     pub fn referenced_variables(&self) -> Vec<String> {
         // The debug form has the text of every field.
         let text = format!("{self:?}");
-        let mut names: Vec<String> = references(&text).map(str::to_owned).collect();
+        let mut names: Vec<String> = variable_references(&text).map(str::to_owned).collect();
         names.sort();
         names.dedup();
         names
@@ -84,7 +84,7 @@ impl EnvironmentSpec {
 }
 
 /// Returns the names that `text` refers to as `${NAME}`.
-pub(super) fn references(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn variable_references(text: &str) -> impl Iterator<Item = &str> {
     let names = text.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     names.filter(move |name| !name.is_empty() && name.chars().all(is_name_char))

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use super::EnvironmentError;
 use super::credentials::TextMasker;
-use super::files::{failed, place};
+use super::files::{io_error, replace_file};
 use super::plan::BuildHost;
 use super::variables::BuildVariables;
 use crate::step::{self, StepOutcome};
@@ -35,7 +35,7 @@ impl StepRunner<'_> {
     /// Writes a temporary file and returns its path.
     pub(super) fn write(&self, name: &str, text: &str) -> Result<PathBuf, EnvironmentError> {
         let path = self.scratch.join(name);
-        place(&path, text.as_bytes()).map_err(failed("write", &path))?;
+        replace_file(&path, text.as_bytes()).map_err(io_error("write", &path))?;
         Ok(path)
     }
 
@@ -64,7 +64,7 @@ impl StepRunner<'_> {
             return Ok(tail);
         }
         let step = format!("{} {name}", Path::new(command.get_program()).display());
-        Err(EnvironmentError::Step { key, step, how: status.to_string(), tail })
+        Err(EnvironmentError::Step { key, step, status: status.to_string(), tail })
     }
 
     /// Like [`Self::run`], but returns `None` if the command fails.

@@ -91,7 +91,7 @@ pub(super) fn find_program(
     user: Option<&Account>,
 ) -> Option<PathBuf> {
     let is_readable = |path: &Path| {
-        user.is_none_or(|user| user.reading(|| File::open(path).is_ok()).unwrap_or(false))
+        user.is_none_or(|user| user.with_fs_identity(|| File::open(path).is_ok()).unwrap_or(false))
     };
 
     let mut candidates = std::env::split_paths(variables.get("PATH")?)
@@ -105,7 +105,7 @@ impl EnvironmentCache {
     /// Exports the `uv.lock` in `folder` as a requirements list with versions and hashes. Local
     /// projects appear as `-e ./PATH`. Nothing in the directory is executed or modified.
     pub fn export_uv_lock(&self, folder: &Path) -> Result<String, EnvironmentError> {
-        let builder = self.host.builder.as_ref();
+        let builder = self.host.build_user.as_ref();
         let uv =
             self.host.find_program("uv").ok_or(EnvironmentError::NoUv { needed_by: "uv.lock" })?;
 

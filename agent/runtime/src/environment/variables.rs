@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::path::PathBuf;
 
-use super::spec::references;
+use super::spec::variable_references;
 
 /// Environment variables, which may hold credentials.
 #[derive(Clone, Default)]
@@ -52,7 +52,7 @@ impl BuildVariables {
 
     /// Replaces each `${NAME}` whose variable is set. Others stay, as in pip.
     pub(super) fn expand(&self, text: &str) -> String {
-        let names: std::collections::BTreeSet<&str> = references(text).collect();
+        let names: std::collections::BTreeSet<&str> = variable_references(text).collect();
         names.into_iter().fold(text.to_owned(), |text, name| match self.get(name) {
             Some(value) => text.replace(&format!("${{{name}}}"), value),
             None => text,
@@ -62,7 +62,7 @@ impl BuildVariables {
 
 #[cfg(test)]
 impl BuildVariables {
-    pub(super) fn of(pairs: &[(&str, &str)]) -> Self {
+    pub(super) fn from_pairs(pairs: &[(&str, &str)]) -> Self {
         Self(pairs.iter().map(|(name, value)| (name.into(), value.into())).collect())
     }
 }

@@ -54,7 +54,7 @@ mod tests {
         let mut bash = bash.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("bash");
         bash.stdout.as_mut().expect("piped").read_exact(&mut [0]).expect("it is ready");
         let handled =
-            super::super::handles(Pid::from_raw(bash.id().cast_signed()), Signal::SIGUSR1);
+            super::super::handles_signal(Pid::from_raw(bash.id().cast_signed()), Signal::SIGUSR1);
         bash.wait().expect("it ends with its input");
         handled
     }

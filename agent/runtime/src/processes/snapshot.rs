@@ -22,7 +22,7 @@ pub struct StageProcess {
     /// The arguments, separated by spaces.
     pub command_line: String,
     /// The requested variables whose values were numbers when the process started.
-    pub numbers: BTreeMap<&'static str, u32>,
+    pub numeric_variables: BTreeMap<&'static str, u32>,
 }
 
 impl StageProcess {
@@ -50,7 +50,7 @@ impl StageProcess {
             state: stat.state,
             program: executable.file_name().map_or(stat.name, |name| name.to_string_lossy().into()),
             command_line: read_file("cmdline").replace('\0', " "),
-            numbers: variables.iter().filter_map(numeric_variable).collect(),
+            numeric_variables: variables.iter().filter_map(numeric_variable).collect(),
         })
     }
 }

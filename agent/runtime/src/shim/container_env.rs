@@ -13,7 +13,7 @@ use crate::secrets::{StageSecrets, create_secret_memfd};
 
 /// Returns an in-memory file with the variables and secrets as shell `export` lines. Returns `None`
 /// if `variables` is empty, in which case secrets are passed in the environment.
-pub(super) fn input(
+pub(super) fn export_file(
     variables: &[(OsString, OsString)],
     secrets: &StageSecrets,
 ) -> io::Result<Option<OwnedFd>> {
@@ -23,17 +23,17 @@ pub(super) fn input(
 
     let mut text = Vec::new();
     for (name, value) in variables {
-        export(&mut text, name.as_bytes(), value.as_bytes());
+        push_export_line(&mut text, name.as_bytes(), value.as_bytes());
     }
     for pair in secrets.pairs() {
         let equals = pair.iter().position(|byte| *byte == b'=').unwrap_or(pair.len());
-        export(&mut text, &pair[..equals], pair.get(equals + 1..).unwrap_or_default());
+        push_export_line(&mut text, &pair[..equals], pair.get(equals + 1..).unwrap_or_default());
     }
     create_secret_memfd(text).map(Some)
 }
 
 /// Appends a shell line that exports one variable, with the value quoted.
-pub(crate) fn export(text: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+pub(crate) fn push_export_line(text: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     text.extend_from_slice(b"export ");
     text.extend_from_slice(name);
     text.extend_from_slice(b"='");
@@ -55,11 +55,11 @@ mod tests {
             values.iter().enumerate().map(|(n, v)| (format!("V{n}").into(), v.into())).collect();
         let secrets = StageSecrets::encode(&[("S".into(), "p'w\nd".into())]);
         let secrets = StageSecrets::read(&secrets[..]).expect("read");
-        let input = input(&inner, &secrets).expect("made").expect("there are some");
+        let input = export_file(&inner, &secrets).expect("made").expect("there are some");
         let shown = r#"eval "$(cat)"; printf '%s|' "$V0" "$V1" "$V2" "$V3" "$V4" "$V5" "$V6" "$S""#;
         let out = Command::new("sh").args(["-c", shown]).stdin(input).output().expect("run");
         let want = values.iter().chain(&["p'w\nd"]).map(|v| format!("{v}|")).collect::<String>();
         assert_eq!(String::from_utf8_lossy(&out.stdout), want);
-        assert!(super::input(&[], &secrets).expect("fine").is_none());
+        assert!(super::export_file(&[], &secrets).expect("fine").is_none());
     }
 }

@@ -30,10 +30,11 @@ impl ContainerProcesses {
     /// one handles SIGTERM and so manages them itself. The engine's client then delivers the
     /// signal.
     pub(super) fn stop(uid: &str) -> Option<Self> {
-        let shim_started_ticks = processes::began(std::process::id().cast_signed()).unwrap_or(0);
-        let pids = processes::contained(uid, shim_started_ticks);
+        let shim_started_ticks =
+            processes::start_ticks(std::process::id().cast_signed()).unwrap_or(0);
+        let pids = processes::container_processes(uid, shim_started_ticks);
         let (first, others) = pids.split_first()?;
-        if others.is_empty() || processes::handles(*first, Signal::SIGTERM) {
+        if others.is_empty() || processes::handles_signal(*first, Signal::SIGTERM) {
             return None;
         }
 
@@ -47,7 +48,7 @@ impl ContainerProcesses {
     }
 
     /// Returns whether the other processes have exited. If so, also terminates the first process.
-    pub(super) fn is_over(&mut self) -> bool {
+    pub(super) fn try_finish(&mut self) -> bool {
         // They may have started new processes since they were signalled.
         if !self.others.iter().all(ProcessHandle::has_ended) || self.terminate_other_processes() {
             return false;
@@ -63,7 +64,8 @@ impl ContainerProcesses {
 
     /// Sends SIGTERM to all processes but the first. Returns `false` if there are none.
     fn terminate_other_processes(&mut self) -> bool {
-        let others = processes::contained(&self.uid, self.shim_started_ticks).into_iter().skip(1);
+        let others =
+            processes::container_processes(&self.uid, self.shim_started_ticks).into_iter().skip(1);
         self.others = others
             .filter_map(|pid| processes::open_marked_process(pid.as_raw(), &self.uid))
             .collect();

@@ -76,7 +76,7 @@ struct ControlConnection {
 impl ControlSocket {
     /// Prepares to listen. Fails only if free space is low enough to bind immediately and that bind
     /// fails.
-    pub(super) fn begin() -> io::Result<Self> {
+    pub(super) fn new() -> io::Result<Self> {
         let bind_at_ms = boottime_ms() + BIND_AFTER_MS;
         let mut socket = Self { listener: None, bind_at_ms, connections: Vec::new() };
         if !has_free_space() {

@@ -27,9 +27,9 @@ use super::mounts;
 use super::namespaces::{NamespaceLevel, ShimSetup};
 use super::stage::StageCommand;
 use super::start::{not_started, write_status};
-use crate::cgroup::{WorkerCgroups, holds_pids};
+use crate::cgroup::{WorkerCgroups, enforces_pid_limit};
 use crate::clock::{boot_id, boottime_ms, utc_ms};
-use crate::processes::{self, MARK};
+use crate::processes::{self, WORKER_MARKER};
 use crate::secrets::{SecretMasker, StageSecrets};
 use crate::spec::WorkerSpec;
 use crate::spool::{OutputStream, SpoolWriter};
@@ -37,7 +37,7 @@ use crate::status::{ExitReason, ExitStatus};
 use crate::sys::{self, SingleThreaded};
 
 /// Maximum size of one pipe read, and therefore of one spool record.
-pub(super) const BUFFER: usize = 256 << 10;
+pub(super) const READ_BUFFER_BYTES: usize = 256 << 10;
 /// A stage that writes again within this interval is busy. Its output is then batched for a
 /// millisecond, so that line-by-line writes wake the shim at most a thousand times a second.
 const BUSY_INTERVAL: Duration = Duration::from_millis(2);
@@ -49,7 +49,7 @@ const PIPE_BYTES: libc::c_int = 1 << 20;
 const DRAIN_MS: u64 = 2_000;
 /// Minimum number of reads after the stage's exit, however long they take. A slow disk could use up
 /// the whole drain timeout while the stage's output is still in the pipes.
-const DRAIN_READS_MIN: usize = PIPE_BYTES as usize / BUFFER + 1;
+const DRAIN_READS_MIN: usize = PIPE_BYTES as usize / READ_BUFFER_BYTES + 1;
 /// Interval between SIGKILL attempts for processes that survive the first.
 const KILL_RETRY_MS: u64 = 200;
 /// How often to check the remaining processes of a container that is stopping.
@@ -132,7 +132,7 @@ impl<'a> ShimLoop<'a> {
             reason: ExitReason::Exit,
             deadline: spec.deadline_ms,
             cpu_weight_at: spec
-                .inner
+                .container_env
                 .is_empty()
                 .then_some(started_boottime_ms + CPU_WEIGHT_DELAY_MS),
             kill_at: None,
@@ -152,7 +152,7 @@ impl<'a> ShimLoop<'a> {
         if self.is_container_client() {
             // Create the cgroup now, because the container enters it through a hook before it
             // starts.
-            cgroups.share(planned, limits, Vec::new, &mut self.isolation_report);
+            cgroups.apply_cpu_weight(planned, limits, Vec::new, &mut self.isolation_report);
         }
 
         let signals = match self.start_stage(single_threaded, &cgroups, buffer) {
@@ -207,11 +207,11 @@ impl<'a> ShimLoop<'a> {
         stack: &mut [u8],
     ) -> Result<SignalFd, String> {
         if self.level == NamespaceLevel::Bare {
-            if self.spec.limits.pids.is_some() && !holds_pids(&self.spec.cgroups) {
+            if self.spec.limits.pids.is_some() && !enforces_pid_limit(&self.spec.cgroups) {
                 self.isolation_report.push("no-pids:no-pid-namespace".into());
             }
         } else {
-            mounts::arrange(self.spec, &mut self.isolation_report);
+            mounts::set_up(self.spec, &mut self.isolation_report);
             if self.level == NamespaceLevel::User {
                 self.isolation_report.push("user-namespace".into());
             }
@@ -241,10 +241,11 @@ impl<'a> ShimLoop<'a> {
 
         let env = self.environment();
         // The engine's client stays outside the cgroups. Its container enters them through a hook.
-        let procs_files = if self.is_container_client() { Vec::new() } else { cgroups.entrances() };
-        let stdin = container_env::input(&self.spec.inner, &self.secrets).map_err(|error| {
-            format!("cannot pass environment variables to the container: {error}")
-        })?;
+        let procs_files =
+            if self.is_container_client() { Vec::new() } else { cgroups.open_procs_files() };
+        let stdin = container_env::export_file(&self.spec.container_env, &self.secrets).map_err(
+            |error| format!("cannot pass environment variables to the container: {error}"),
+        )?;
         let stage = StageCommand { spec: self.spec, env, procs_files, stdin, stdout, stderr };
         let (main_pid, diagnostics) = stage
             .start(single_threaded, stack)
@@ -257,7 +258,7 @@ impl<'a> ShimLoop<'a> {
             stream,
             pipe: File::from(pipe),
             is_enlarged: false,
-            masker: self.secrets.mask(&self.spec.masked),
+            masker: self.secrets.masker(&self.spec.masked_texts),
         };
         self.outputs = vec![
             output(OutputStream::Stdout, stdout_reader),
@@ -278,7 +279,7 @@ impl<'a> ShimLoop<'a> {
         if !self.is_container_client() {
             env.extend(self.secrets.pairs().filter_map(|pair| CString::new(pair).ok()));
         }
-        env.extend(CString::new(format!("{MARK}={}", self.spec.uid)));
+        env.extend(CString::new(format!("{WORKER_MARKER}={}", self.spec.uid)));
         env
     }
 
@@ -433,7 +434,7 @@ impl<'a> ShimLoop<'a> {
     /// Returns whether the main process is only a client for something that runs elsewhere, such as
     /// a container.
     fn is_container_client(&self) -> bool {
-        !self.spec.inner.is_empty()
+        !self.spec.container_env.is_empty()
     }
 
     /// Kills the container's processes. If a daemon started them, they are not the shim's
@@ -498,7 +499,7 @@ impl<'a> ShimLoop<'a> {
         if is_due(self.kill_at) {
             self.level.signal_all(Signal::SIGKILL);
             self.kill_container_processes();
-        } else if self.stopping_container.as_mut().is_some_and(ContainerProcesses::is_over) {
+        } else if self.stopping_container.as_mut().is_some_and(ContainerProcesses::try_finish) {
             self.stopping_container = None;
         }
     }
@@ -507,7 +508,7 @@ impl<'a> ShimLoop<'a> {
         if self.cpu_weight_at.take_if(|at| *at <= now).is_some() && self.main_exit.is_none() {
             let (planned, limits) = (&self.spec.cgroups, &self.spec.limits);
             let stage_pids = || processes::descendants(Pid::this());
-            cgroups.share(planned, limits, stage_pids, &mut self.isolation_report);
+            cgroups.apply_cpu_weight(planned, limits, stage_pids, &mut self.isolation_report);
         }
     }
 

@@ -24,7 +24,7 @@ use nix::sys::stat::{Mode, umask};
 use nix::sys::time::{TimeVal, TimeValLike};
 use nix::unistd::{Pid, setpgid};
 
-use super::event_loop::BUFFER;
+use super::event_loop::READ_BUFFER_BYTES;
 use super::{namespaces, start};
 use crate::spec::IsolationMode;
 use crate::sys::{self, SingleThreaded};
@@ -34,7 +34,7 @@ pub(crate) const PATH_MAX: usize = 4096;
 /// Maximum size of a request.
 pub(crate) const PACKET_MAX: usize = PATH_MAX + 16;
 /// The message that a keeper sends when it can take another worker.
-pub(crate) const FREE: &[u8] = b"f";
+pub(crate) const IDLE_MESSAGE: &[u8] = b"f";
 /// A keeper exits after being idle for this long.
 const IDLE_SECONDS: i64 = 10;
 /// A keeper exits after this many workers, because each exec leaks a few hundred bytes in the
@@ -77,7 +77,7 @@ impl LaunchRequest {
 ///
 /// Each worker gets a new shim: a stage may have altered the old shim's namespaces, and creating
 /// new ones is cheaper than proving them clean.
-pub(crate) fn keep(
+pub(crate) fn run_keeper(
     single_threaded: SingleThreaded,
     socket: &OwnedFd,
     first_request: Option<LaunchRequest>,
@@ -91,7 +91,7 @@ pub(crate) fn keep(
     let _ = setsockopt(socket, ReceiveTimeout, &TimeVal::seconds(IDLE_SECONDS));
 
     let mut stack = vec![0; STACK_BYTES];
-    let mut buffer = vec![0; BUFFER];
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
     let mut isolation =
         first_request.as_ref().map_or(IsolationMode::Auto, |request| request.isolation);
     let mut request = first_request;
@@ -119,7 +119,7 @@ pub(crate) fn keep(
         let outcome = namespaces::run(single_threaded, isolation, &mut stack, shim);
         // False if the shim was killed, after which the shared memory cannot be trusted.
         let is_memory_intact = !matches!(outcome, Ok(false));
-        namespaces::sweep(!is_memory_intact);
+        namespaces::reap_and_kill_leftovers(!is_memory_intact);
 
         let Some(received) = request.take() else { return };
         if let Err(error) = &outcome {
@@ -151,7 +151,7 @@ fn receive(socket: &OwnedFd) -> Option<LaunchRequest> {
     // An idle shim must die with its keeper, because nothing would hold the worker's lock if the
     // shim were later killed.
     prctl::set_pdeathsig(Signal::SIGKILL).ok()?;
-    send(socket.as_raw_fd(), FREE, MsgFlags::MSG_NOSIGNAL).ok()?;
+    send(socket.as_raw_fd(), IDLE_MESSAGE, MsgFlags::MSG_NOSIGNAL).ok()?;
     let (packet, fds) = sys::recv_with_fds(socket.as_fd(), PACKET_MAX).ok()?;
     prctl::set_pdeathsig(None).ok()?;
     LaunchRequest::new(&packet, fds)

@@ -11,7 +11,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, umask};
 
 use super::read_only;
-use crate::cgroup::{holds_pids, short};
+use crate::cgroup::{enforces_pid_limit, errno_name};
 use crate::spec::WorkerSpec;
 
 /// An argument of `mount` that the call does not need.
@@ -34,15 +34,15 @@ pub(super) fn prepare_stage_namespaces() -> Result<(), String> {
 
 /// Sets up the mounts that `spec` requests in the new namespace, and appends the outcomes to
 /// `report`.
-pub(super) fn arrange(spec: &WorkerSpec, report: &mut Vec<String>) {
+pub(super) fn set_up(spec: &WorkerSpec, report: &mut Vec<String>) {
     report.push("pid-namespace".into());
     report.push("mount-namespace".into());
     if let Some(limit) = spec.limits.pids
-        && !holds_pids(&spec.cgroups)
+        && !enforces_pid_limit(&spec.cgroups)
     {
         report.push(match limit_pids(limit) {
             Ok(()) => "pids".into(),
-            Err(error) => format!("no-pids:{}", short(&error)),
+            Err(error) => format!("no-pids:{}", errno_name(&error)),
         });
     }
 
@@ -52,7 +52,7 @@ pub(super) fn arrange(spec: &WorkerSpec, report: &mut Vec<String>) {
     if let Some(tmp) = &spec.tmp {
         report.push(match private_tmp(spec, tmp) {
             Ok(()) => "private-tmp".into(),
-            Err(error) => format!("no-private-tmp:{}", short(&error)),
+            Err(error) => format!("no-private-tmp:{}", errno_name(&error)),
         });
     }
     if spec.private_shm {
@@ -67,13 +67,13 @@ pub(super) fn arrange(spec: &WorkerSpec, report: &mut Vec<String>) {
     if !spec.read_only.is_empty() {
         report.push(match read_only::mount_all(read_only) {
             Ok(()) => "read-only-mounts".into(),
-            Err(error) => format!("no-read-only-mounts:{}", short(&error)),
+            Err(error) => format!("no-read-only-mounts:{}", errno_name(&error)),
         });
     }
-    if !spec.closed.is_empty() {
-        report.push(match close_devices(&spec.closed) {
+    if !spec.closed_devices.is_empty() {
+        report.push(match close_devices(&spec.closed_devices) {
             Ok(()) => "device-limits".into(),
-            Err(error) => format!("no-device-limits:{}", short(&error)),
+            Err(error) => format!("no-device-limits:{}", errno_name(&error)),
         });
     }
 }
@@ -83,7 +83,7 @@ pub(super) fn arrange(spec: &WorkerSpec, report: &mut Vec<String>) {
 fn close_devices(devices: &[PathBuf]) -> io::Result<()> {
     let mut result = Ok(());
     for device in devices {
-        let closed = handle(device)
+        let closed = open_path(device)
             .and_then(|file| bind(&file, device))
             .and_then(|()| read_only::restrict_mount_tree(device, MsFlags::MS_NODEV));
         match closed {
@@ -127,12 +127,12 @@ fn is_kernel_at_least(major: u32, minor: u32) -> bool {
 /// This is all or nothing, because a stage that saw the host's directory in one of the two places
 /// would trust it as private.
 fn private_tmp(spec: &WorkerSpec, tmp: &Path) -> io::Result<()> {
-    let tmp_fd = handle(tmp)?;
+    let tmp_fd = open_path(tmp)?;
     let mut preserved = Vec::new();
-    for path in spec.keep.iter().chain([&spec.cwd]) {
+    for path in spec.preserved_paths.iter().chain([&spec.cwd]) {
         let Ok(path) = path.canonicalize() else { continue };
         if path.starts_with("/tmp") || path.starts_with("/var/tmp") {
-            let fd = handle(&path)?;
+            let fd = open_path(&path)?;
             preserved.push((path, fd));
         }
     }
@@ -180,7 +180,7 @@ fn rebind_preserved_paths(preserved: &[(PathBuf, File)]) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn handle(path: &Path) -> io::Result<File> {
+pub(super) fn open_path(path: &Path) -> io::Result<File> {
     std::fs::OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_CLOEXEC).open(path)
 }
 

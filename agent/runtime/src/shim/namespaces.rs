@@ -14,7 +14,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Gid, Pid, Uid};
 
 use super::mounts;
-use crate::cgroup::short;
+use crate::cgroup::errno_name;
 use crate::processes;
 use crate::spec::IsolationMode;
 use crate::sys::{self, SingleThreaded};
@@ -90,7 +90,7 @@ fn host_pid() -> u32 {
 ///
 /// A killed shim is reaped last, so that it is seen as killed for as long as any of its processes
 /// is alive (`WorkerDir::is_dying`).
-pub(super) fn sweep(was_killed: bool) {
+pub(super) fn reap_and_kill_leftovers(was_killed: bool) {
     let mut pause = Duration::from_micros(200);
     while (was_killed && !processes::descendants(Pid::this()).is_empty()) || !reap_all() {
         processes::kill_descendants(Pid::this());
@@ -135,7 +135,7 @@ impl NamespaceLevel {
 
     fn failure_word(self, error: &io::Error) -> String {
         let kind = if self == Self::User { "user" } else { "root" };
-        format!("no-{kind}-namespaces:{}", short(error))
+        format!("no-{kind}-namespaces:{}", errno_name(error))
     }
 
     /// Prepares a new process to be a shim at this level. On failure, returns a status word for the

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 
-use super::mounts::{bind, handle};
+use super::mounts::{bind, open_path};
 use crate::spec::UnixUser;
 use crate::sys;
 
@@ -27,9 +27,9 @@ pub(super) struct ReadOnlyMount {
 /// Opens the host side of each (host path, mount point) pair. If access is denied, retries as
 /// `user`, who may have more access than root on a file server.
 pub(super) fn open(pairs: &[(PathBuf, PathBuf)], user: Option<&UnixUser>) -> Vec<ReadOnlyMount> {
-    let open = |host: &Path| match (handle(host), user) {
+    let open = |host: &Path| match (open_path(host), user) {
         (Err(error), Some(user)) if error.kind() == io::ErrorKind::PermissionDenied => {
-            sys::with_fs_identity(user, || handle(host))
+            sys::with_fs_identity(user, || open_path(host))
         }
         (opened, _) => opened,
     };
@@ -254,7 +254,7 @@ mod tests {
             std::fs::create_dir(&mount_point).expect("made");
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
             mount(Some("x"), &host.join("sub"), Some("tmpfs"), flags, UNUSED).expect("mounted");
-            bind(&handle(&host).expect("open"), &mount_point).expect("bound");
+            bind(&open_path(&host).expect("open"), &mount_point).expect("bound");
             remount_each_submount(&mount_point, MsFlags::MS_RDONLY).expect("made read-only");
             refused(mount_point.join("x"));
             refused(mount_point.join("sub/x"));

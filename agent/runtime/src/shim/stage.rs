@@ -67,7 +67,10 @@ impl StageCommand<'_> {
 
         for (controller, procs) in &self.procs_files {
             if let Err(error) = (&mut &*procs).write_all(b"0") {
-                report.push(format!("no-{controller}:entering-{}", crate::cgroup::short(&error)));
+                report.push(format!(
+                    "no-{controller}:entering-{}",
+                    crate::cgroup::errno_name(&error)
+                ));
             }
         }
 
@@ -101,7 +104,7 @@ impl StageCommand<'_> {
         // Otherwise `sudo` could leave a root process that an unprivileged agent cannot kill. An
         // engine's client is exempt because it may need a setuid binary (newuidmap); it sets the
         // same flag on its container.
-        if spec.inner.is_empty() {
+        if spec.container_env.is_empty() {
             prctl::set_no_new_privs()
                 .map_err(|error| format!("cannot set no_new_privs: {error}"))?;
         }
@@ -115,7 +118,7 @@ impl StageCommand<'_> {
 
     /// Executes the stage's command. Returns only on failure, with the reason.
     pub(crate) fn exec(&mut self) -> String {
-        if !self.spec.direct.is_empty() {
+        if !self.spec.direct_argv.is_empty() {
             // Set `PWD` as the shell would. If the direct exec fails, fall back to the shell, which
             // reports the error in its own way.
             let original_len = self.env.len();
@@ -124,7 +127,7 @@ impl StageCommand<'_> {
             {
                 self.env.extend(CString::new([b"PWD=", cwd.as_os_str().as_bytes()].concat()));
             }
-            let _ = exec_on_path(&self.spec.direct, &self.env);
+            let _ = exec_on_path(&self.spec.direct_argv, &self.env);
             self.env.truncate(original_len);
         }
         exec_on_path(&self.spec.argv, &self.env)

@@ -49,7 +49,7 @@ pub(super) fn run(
         Err(error) => return respond(format!("error {error}\n")),
     };
 
-    let control = reserve_status().and_then(|()| ControlSocket::begin());
+    let control = reserve_status().and_then(|()| ControlSocket::new());
     respond("ok\n".into());
 
     let started_ms = clock::utc_ms();
@@ -122,7 +122,8 @@ fn claim(dir: &Path, pid: u32) -> io::Result<Flock<File>> {
     }
 
     // Use the namespace-local PID, because `/proc` belongs to the shim's own namespace.
-    let started_ticks = processes::began(std::process::id().cast_signed()).unwrap_or_default();
+    let started_ticks =
+        processes::start_ticks(std::process::id().cast_signed()).unwrap_or_default();
     let line = format!("{pid} {} {} {started_ticks}\n", clock::boot_id(), clock::utc_ms());
     lock.write_all_at(line.as_bytes(), 0)?;
     Ok(lock)

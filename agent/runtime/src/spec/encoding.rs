@@ -22,7 +22,7 @@ impl WorkerSpec {
         for argument in &self.argv {
             put("arg", argument.as_bytes());
         }
-        for argument in &self.direct {
+        for argument in &self.direct_argv {
             put("direct", argument.as_bytes());
         }
         for (name, value) in &self.env {
@@ -31,28 +31,28 @@ impl WorkerSpec {
             pair.extend_from_slice(value.as_bytes());
             put("env", &pair);
         }
-        for (name, value) in &self.inner {
+        for (name, value) in &self.container_env {
             // Mandatory: a shim that skipped this field would run a container without its
             // variables.
             put("!inner", &[name.as_bytes(), value.as_bytes()].join(&b'='));
         }
 
         put("cwd", self.cwd.as_os_str().as_bytes());
-        put("isolation", self.isolation.word().as_bytes());
+        put("isolation", self.isolation.as_str().as_bytes());
         if let Some(tmp) = &self.tmp {
             put("tmp", tmp.as_os_str().as_bytes());
         }
         if self.private_shm {
             put("shm", b"private");
         }
-        for path in &self.keep {
+        for path in &self.preserved_paths {
             put("keep", path.as_os_str().as_bytes());
         }
         for (host, mount_point) in &self.read_only {
             let pair = [host.as_os_str().as_bytes(), mount_point.as_os_str().as_bytes()];
             put("readonly", &pair.join(&0));
         }
-        for device in &self.closed {
+        for device in &self.closed_devices {
             put("closed", device.as_os_str().as_bytes());
         }
         for (name, value) in &self.env_if_closed {
@@ -62,7 +62,7 @@ impl WorkerSpec {
         for line in &self.notices {
             put("notice", line.as_bytes());
         }
-        for text in &self.masked {
+        for text in &self.masked_texts {
             put("mask", text.as_bytes());
         }
 
@@ -133,9 +133,9 @@ impl WorkerSpec {
         match name {
             "uid" => self.uid = String::from_utf8_lossy(value).into_owned(),
             "arg" => self.argv.push(os_string(value)),
-            "direct" => self.direct.push(os_string(value)),
+            "direct" => self.direct_argv.push(os_string(value)),
             "env" => self.env.push(pair().ok_or(invalid("missing `=`"))?),
-            "!inner" => self.inner.push(pair().ok_or(invalid("missing `=`"))?),
+            "!inner" => self.container_env.push(pair().ok_or(invalid("missing `=`"))?),
             "cwd" => self.cwd = path(),
             "isolation" => {
                 self.isolation =
@@ -143,7 +143,7 @@ impl WorkerSpec {
             }
             "tmp" => self.tmp = Some(path()),
             "shm" => self.private_shm = value == b"private",
-            "keep" => self.keep.push(path()),
+            "keep" => self.preserved_paths.push(path()),
             "readonly" => {
                 let nul = value.iter().position(|byte| *byte == 0);
                 let nul =
@@ -151,10 +151,10 @@ impl WorkerSpec {
                 self.read_only
                     .push((os_string(&value[..nul]).into(), os_string(&value[nul + 1..]).into()));
             }
-            "closed" => self.closed.push(path()),
+            "closed" => self.closed_devices.push(path()),
             "env.closed" => self.env_if_closed.push(pair().ok_or(invalid("missing `=`"))?),
             "notice" => self.notices.push(String::from_utf8_lossy(value).into_owned()),
-            "mask" => self.masked.push(String::from_utf8_lossy(value).into_owned()),
+            "mask" => self.masked_texts.push(String::from_utf8_lossy(value).into_owned()),
             "!user" => {
                 let ids = numbers(name, value)?;
                 let id = |number: u64| {
@@ -196,14 +196,14 @@ impl WorkerSpec {
 impl IsolationMode {
     /// Reads only the isolation mode from an encoded spec. A damaged spec yields the default, and
     /// its shim reports the error.
-    pub(crate) fn of(spec: &[u8]) -> Self {
+    pub(crate) fn from_encoded_spec(spec: &[u8]) -> Self {
         let mut fields = SpecFieldReader { bytes: spec, offset: HEADER.len() };
         let field =
             std::iter::from_fn(|| fields.next().ok()).find(|(name, _)| *name == "isolation");
         field.and_then(|(_, word)| Self::parse(word)).unwrap_or_default()
     }
 
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Auto => "auto",
             Self::User => "user",
@@ -214,7 +214,7 @@ impl IsolationMode {
     pub(crate) fn parse(value: &[u8]) -> Option<Self> {
         [Self::Auto, Self::User, Self::None]
             .into_iter()
-            .find(|mode| mode.word().as_bytes() == value)
+            .find(|mode| mode.as_str().as_bytes() == value)
     }
 }
 

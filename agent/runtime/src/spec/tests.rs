@@ -9,22 +9,22 @@ fn full() -> WorkerSpec {
     WorkerSpec {
         uid: "01J.a-b_c".into(),
         argv: vec!["sh".into(), "-c".into(), "echo \n\"x\" end 0\n".into()],
-        direct: vec!["/bin/echo".into(), "a b".into()],
+        direct_argv: vec!["/bin/echo".into(), "a b".into()],
         env: vec![
             ("A".into(), "b=c\nd".into()),
             ("E".into(), OsString::from_vec(vec![0xff, 0xfe])),
         ],
-        inner: vec![("B".into(), "x=\ny".into())],
+        container_env: vec![("B".into(), "x=\ny".into())],
         cwd: "/w".into(),
         isolation: IsolationMode::User,
         tmp: Some("/t".into()),
         private_shm: true,
-        keep: vec!["/tmp/x y".into()],
+        preserved_paths: vec!["/tmp/x y".into()],
         read_only: vec![("/mnt/a b".into(), "/w/data".into()), ("/n".into(), "/n".into())],
-        closed: vec!["/dev/nvidia1".into(), "/dev/nvidia-caps/nvidia-cap3".into()],
+        closed_devices: vec!["/dev/nvidia1".into(), "/dev/nvidia-caps/nvidia-cap3".into()],
         env_if_closed: vec![("A".into(), "0,1".into())],
         notices: vec!["left out `ä`".into()],
-        masked: vec!["~0123".into()],
+        masked_texts: vec!["~0123".into()],
         user: Some(UnixUser { uid: 7, gid: 8, groups: vec![8, 9] }),
         rlimits: vec![(4, 0, u64::MAX)],
         spool: SpoolLimits { segment_bytes: 4096, head_bytes: 1, tail_bytes: 2 },
@@ -87,13 +87,13 @@ fn a9_argv_and_env_invalid_for_exec_are_rejected_by_name() {
         |s| s.env.extend((0..40).map(|n| (format!("V{n}").into(), "x".repeat(100_000).into()))),
         "2 MiB",
     );
-    refused(|s| s.inner.push(("a.b".into(), "".into())), "a.b");
-    refused(|s| s.inner.push(("A=$(id)".into(), "".into())), "shell");
+    refused(|s| s.container_env.push(("a.b".into(), "".into())), "a.b");
+    refused(|s| s.container_env.push(("A=$(id)".into(), "".into())), "shell");
     refused(|s| s.uid = "../x".into(), "uid");
     refused(|s| s.cwd = "w".into(), "absolute");
     refused(|s| s.read_only.push(("/a".into(), "data".into())), "readonly");
     refused(|s| s.read_only.push(("/a\0b".into(), "/w/data".into())), "readonly");
-    refused(|s| s.closed.push("nvidia1".into()), "closed");
+    refused(|s| s.closed_devices.push("nvidia1".into()), "closed");
 }
 
 proptest::proptest! {

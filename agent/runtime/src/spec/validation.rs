@@ -23,7 +23,7 @@ impl WorkerSpec {
 
     /// Returns the arguments of both forms of the command.
     fn arguments(&self) -> impl Iterator<Item = &OsString> {
-        self.argv.iter().chain(&self.direct)
+        self.argv.iter().chain(&self.direct_argv)
     }
 
     fn check_arguments(&self) -> Result<(), SpecError> {
@@ -46,7 +46,7 @@ impl WorkerSpec {
             }
         }
 
-        for (name, value) in &self.inner {
+        for (name, value) in &self.container_env {
             let is_shell_name = name.as_bytes().first().is_some_and(|byte| !byte.is_ascii_digit())
                 && name.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
             if !is_shell_name || value.as_bytes().contains(&0) {
@@ -110,7 +110,7 @@ impl WorkerSpec {
             check_path("readonly", host)?;
             check_path("readonly", mount_point)?;
         }
-        self.closed.iter().try_for_each(|device| check_path("closed", device))
+        self.closed_devices.iter().try_for_each(|device| check_path("closed", device))
     }
 }
 

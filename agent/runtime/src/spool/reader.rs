@@ -289,8 +289,8 @@ impl OpenSegment {
                     self.consumed += size;
                     return Ok(Some(record));
                 }
-                ParsedRecord::Short if self.fill()? => {}
-                ParsedRecord::Short => return Ok(None),
+                ParsedRecord::Incomplete if self.fill()? => {}
+                ParsedRecord::Incomplete => return Ok(None),
                 // The bytes may be part of a write in progress, or about to be truncated on a full
                 // disk. Discard and reread them, and otherwise retry on the next call.
                 ParsedRecord::Damaged => {

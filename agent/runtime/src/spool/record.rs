@@ -13,7 +13,7 @@
 //! | 28..32 | CRC32C of bytes 0..28 and the payload |
 
 /// Size of a record header in bytes.
-pub(super) const HEADER: usize = 32;
+pub(super) const HEADER_BYTES: usize = 32;
 /// Maximum payload size. A larger length field indicates corruption.
 pub(super) const PAYLOAD_MAX: usize = 1 << 20;
 const MAGIC: &[u8; 4] = b"RYL1";
@@ -95,8 +95,8 @@ pub(super) fn header(
     stream: OutputStream,
     kind: RecordKind,
     payload: &[u8],
-) -> [u8; HEADER] {
-    let mut bytes = [0; HEADER];
+) -> [u8; HEADER_BYTES] {
+    let mut bytes = [0; HEADER_BYTES];
     let len = u32::try_from(payload.len()).expect("the shim's buffer is far below 4 GiB");
     bytes[..4].copy_from_slice(MAGIC);
     bytes[4..8].copy_from_slice(&len.to_le_bytes());
@@ -125,7 +125,7 @@ pub(super) enum ParsedRecord {
     /// A record and its encoded size.
     Record(SpoolRecord, usize),
     /// The buffer ends inside what may still become a valid record.
-    Short,
+    Incomplete,
     /// The buffer does not start with a valid record.
     Damaged,
 }
@@ -136,16 +136,16 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
     if bytes[..magic_len] != MAGIC[..magic_len] {
         return ParsedRecord::Damaged;
     }
-    if bytes.len() < HEADER {
-        return ParsedRecord::Short;
+    if bytes.len() < HEADER_BYTES {
+        return ParsedRecord::Incomplete;
     }
 
     let len = u32_at(bytes, 4) as usize;
     if len > PAYLOAD_MAX {
         return ParsedRecord::Damaged;
     }
-    let Some(payload) = bytes.get(HEADER..HEADER + len) else {
-        return ParsedRecord::Short;
+    let Some(payload) = bytes.get(HEADER_BYTES..HEADER_BYTES + len) else {
+        return ParsedRecord::Incomplete;
     };
     if crc32c::crc32c_append(crc32c::crc32c(&bytes[..28]), payload) != u32_at(bytes, 28) {
         return ParsedRecord::Damaged;
@@ -167,7 +167,7 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
     };
 
     let record = SpoolRecord { offset: u64_at(bytes, 8), at_ms: u64_at(bytes, 16), stream, body };
-    ParsedRecord::Record(record, HEADER + len)
+    ParsedRecord::Record(record, HEADER_BYTES + len)
 }
 
 /// Returns the position of the next intact record at or after `from`.

@@ -10,7 +10,7 @@ use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use super::record::{HEADER, RecordKind, header};
+use super::record::{HEADER_BYTES, RecordKind, header};
 use super::{CUT_FILE, CutReason, OutputStream, segment_path};
 use crate::spec::SpoolLimits;
 
@@ -99,7 +99,7 @@ impl SpoolWriter {
         Ok(())
     }
 
-    fn append(&mut self, record_header: &[u8; HEADER], payload: &[u8]) -> io::Result<()> {
+    fn append(&mut self, record_header: &[u8; HEADER_BYTES], payload: &[u8]) -> io::Result<()> {
         let segment = match &mut self.segment {
             Some(segment) => segment,
             None => {

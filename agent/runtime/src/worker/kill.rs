@@ -19,7 +19,7 @@ const REASON_FILE: &str = "killed";
 
 impl WorkerDir {
     /// Kills a running worker's shim. The kernel or the keeper then kills the stage's processes,
-    /// and once they are gone the worker counts as lost. `reason` is recorded for [`Self::killed`].
+    /// and once they are gone the worker counts as lost. `reason` is recorded for [`Self::kill_reason`].
     ///
     /// Returns `false` without signalling anything if the worker is not running, or if its shim
     /// cannot be identified with certainty.
@@ -54,7 +54,7 @@ impl WorkerDir {
     /// Returns why [`Self::kill`] was called. Meaningful only if the shim is dead or
     /// [dying](Self::is_dying), because the caller may have crashed after recording the reason but
     /// before the kill.
-    pub fn killed(&self) -> Option<String> {
+    pub fn kill_reason(&self) -> Option<String> {
         std::fs::read_to_string(self.path().join(REASON_FILE)).ok()
     }
 
@@ -65,7 +65,7 @@ impl WorkerDir {
     }
 
     /// Returns the PID of the stage's main process, while it and its shim are alive.
-    pub(crate) fn main(&self) -> Result<Option<i32>, WorkerError> {
+    pub(crate) fn main_pid(&self) -> Result<Option<i32>, WorkerError> {
         Ok(self.verified_shim_pid()?.and_then(processes::first_child))
     }
 
@@ -84,8 +84,8 @@ impl WorkerDir {
         let record = self.lock_record()?.filter(|record| record.boot_id == boot_id());
         Ok(record.and_then(|record| {
             let pid = record.pid.cast_signed();
-            let is_same_process =
-                record.started_ticks.is_some() && processes::began(pid) == record.started_ticks;
+            let is_same_process = record.started_ticks.is_some()
+                && processes::start_ticks(pid) == record.started_ticks;
             is_same_process.then_some(pid)
         }))
     }

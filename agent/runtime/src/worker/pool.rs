@@ -77,7 +77,7 @@ impl WorkerDirPool {
 
     /// Like [`WorkerDir::remove`], but returns the directory to the pool if its shim ended normally
     /// and left only the standard files.
-    pub fn take_back(&self, worker: &WorkerDir) -> Result<(), WorkerError> {
+    pub fn recycle(&self, worker: &WorkerDir) -> Result<(), WorkerError> {
         if self.lock().free.len() >= SPARES_MAX {
             return worker.remove();
         }

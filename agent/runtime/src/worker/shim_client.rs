@@ -35,14 +35,16 @@ impl WorkerDir {
     pub fn stop(&self, grace: Duration) -> Result<(), WorkerError> {
         match self.call(&format!("stop {}", grace.as_millis())) {
             // The worker ended before the request reached it.
-            Err(WorkerError::Io(_) | WorkerError::Silent { .. }) if !self.is_alive()? => Ok(()),
+            Err(WorkerError::Io(_) | WorkerError::Unresponsive { .. }) if !self.is_alive()? => {
+                Ok(())
+            }
             other => other.map(drop),
         }
     }
 
     /// Sets the time at which the shim stops the stage on its own, replacing any earlier deadline.
     /// It uses the boot-time clock ([`crate::clock::boottime_ms`]).
-    pub fn deadline(&self, boottime_ms: u64) -> Result<(), WorkerError> {
+    pub fn set_deadline(&self, boottime_ms: u64) -> Result<(), WorkerError> {
         self.call(&format!("deadline {boottime_ms}")).map(drop)
     }
 
@@ -58,7 +60,7 @@ impl WorkerDir {
     /// A stage counts as containerized if its spec has variables for a container.
     pub fn notify(&self, signal: &str) -> Result<usize, WorkerError> {
         let signal: Signal = format!("SIG{signal}").parse().map_err(io::Error::from)?;
-        if !self.spec()?.inner.is_empty() {
+        if !self.spec()?.container_env.is_empty() {
             return Ok(processes::notify_container_processes(self.uid(), signal));
         }
         let shim = self.verified_shim_pid()?;
@@ -92,7 +94,7 @@ impl WorkerDir {
             None => Err(WorkerError::Refused {
                 uid: self.uid().to_string(),
                 command: command.to_string(),
-                why: line.trim_start_matches("error ").trim_end().to_string(),
+                reason: line.trim_start_matches("error ").trim_end().to_string(),
             }),
         }
     }
@@ -103,7 +105,7 @@ impl WorkerDir {
         // The socket is missing, nothing is listening on it, or the request timed out.
         if matches!(error.kind(), ConnectionRefused | NotFound | TimedOut | WouldBlock) {
             let (uid, command) = (self.uid().to_owned(), command.to_owned());
-            return WorkerError::Silent { uid, command, source: error };
+            return WorkerError::Unresponsive { uid, command, source: error };
         }
 
         let socket = self.path().join("sock");
@@ -161,7 +163,7 @@ mod tests {
         let worker = WorkerDir { path: "/nowhere/w".into(), uid: "w".into() };
         let is_silent = |errno: Errno| {
             let error = worker.classify_error("stop 0", io::Error::from(errno));
-            matches!(error, WorkerError::Silent { .. })
+            matches!(error, WorkerError::Unresponsive { .. })
         };
         for theirs in [Errno::EAGAIN, Errno::ECONNREFUSED, Errno::ENOENT, Errno::ETIMEDOUT] {
             assert!(is_silent(theirs), "{theirs}");

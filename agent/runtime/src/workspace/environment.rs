@@ -77,7 +77,7 @@ pub struct StageEnv<'a> {
     /// The checkpoint directory, if the pipeline specifies one.
     pub checkpoint: Option<PathBuf>,
     /// The stage's own `env`.
-    pub own: Vec<(String, String)>,
+    pub declared: Vec<(String, String)>,
     /// Variables passed on from the host. See [`host_environment`].
     pub host: &'a [(OsString, OsString)],
     /// Whether the stage has a private `/tmp`. Otherwise `TMPDIR` points to its temporary
@@ -127,7 +127,7 @@ impl Workspace {
         for (name, value) in prefixed_variables("inputs", "RUNYARD_INPUT_", &stage.inputs)? {
             set(&name, value.into());
         }
-        for (name, value) in &stage.own {
+        for (name, value) in &stage.declared {
             if name.starts_with("RUNYARD_") {
                 return Err(EnvError::Reserved { variable: name.clone() });
             }
@@ -266,7 +266,7 @@ mod tests {
                 local_rank: Some(3),
                 ..GangEnv::default()
             }),
-            own: vec![("A".into(), "b".into())],
+            declared: vec![("A".into(), "b".into())],
             ..StageEnv::default()
         };
         let env = space.stage_env(&from).expect("an environment");
@@ -290,9 +290,8 @@ mod tests {
             "{error}"
         );
         let declared = vec![("RUNYARD_RUN".to_string(), String::new())];
-        let error = space
-            .stage_env(&StageEnv { own: declared, ..StageEnv::default() })
-            .expect_err("reserved");
+        let error =
+            space.stage_env(&StageEnv { declared, ..StageEnv::default() }).expect_err("reserved");
         assert!(error.to_string().contains("RUNYARD_RUN"), "{error}");
     }
 }

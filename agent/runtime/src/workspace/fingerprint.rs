@@ -33,7 +33,7 @@ struct InodeFingerprint {
 
 impl Workspace {
     /// Takes a fingerprint of the workspace. Symlinks are not followed.
-    pub fn marks(&self) -> io::Result<WorkspaceFingerprint> {
+    pub fn fingerprint(&self) -> io::Result<WorkspaceFingerprint> {
         let run = self.root.join("run");
         let paths = [
             self.root.clone(),
@@ -94,7 +94,7 @@ mod tests {
 
     fn settled(root: &Path) -> (Workspace, WorkspaceFingerprint) {
         let space = Workspace::create(root).expect("made");
-        let marks = space.marks().expect("marks");
+        let marks = space.fingerprint().expect("marks");
         assert!(!marks.has_stable_timestamps(UNIX_EPOCH), "a clock that was set back");
         while !marks.has_stable_timestamps(SystemTime::now()) {
             std::thread::sleep(Duration::from_millis(1));
@@ -154,9 +154,9 @@ mod tests {
         for (number, (what, touch)) in touches.into_iter().enumerate() {
             let dir = tempfile::tempdir().expect("a folder");
             let (space, marks) = settled(&dir.path().join(number.to_string()));
-            assert_eq!(space.marks().expect("marks"), marks, "nothing was done");
+            assert_eq!(space.fingerprint().expect("marks"), marks, "nothing was done");
             touch(&space).expect(what);
-            assert_ne!(space.marks().ok().as_ref(), Some(&marks), "{what} does not show");
+            assert_ne!(space.fingerprint().ok().as_ref(), Some(&marks), "{what} does not show");
         }
     }
 
@@ -168,7 +168,11 @@ mod tests {
         let (_, marks) = settled(&around.join("space"));
         std::fs::rename(&around, dir.path().join("b")).expect("renamed");
         let space = Workspace::open(&dir.path().join("b/space"));
-        assert_eq!(space.marks().expect("marks"), marks, "only what lies around it was renamed");
+        assert_eq!(
+            space.fingerprint().expect("marks"),
+            marks,
+            "only what lies around it was renamed"
+        );
         let set = std::process::Command::new("python3")
             .args(["-c", "import os, sys; os.setxattr(sys.argv[1], 'user.x', b'y'); os.removexattr(sys.argv[1], 'user.x')"])
             .arg(space.work())
@@ -178,6 +182,6 @@ mod tests {
             let why = String::from_utf8_lossy(&set.stderr).into_owned();
             return runyard_testkit::skip(format!("no user attributes here: {why}"));
         }
-        assert_ne!(space.marks().expect("marks"), marks, "an attribute, set and removed");
+        assert_ne!(space.fingerprint().expect("marks"), marks, "an attribute, set and removed");
     }
 }

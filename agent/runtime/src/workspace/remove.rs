@@ -84,14 +84,17 @@ mod tests {
         mode(&space.join("modules/cache/deep"), 0o500);
         mode(&space.join("modules/cache"), 0);
         mode(&other, 0o500);
-        crate::workspace::give(dir.path(), &nobody.user).expect("given");
-        let removed = nobody.reading(|| remove_all(&space)).expect("it can be nobody");
+        crate::workspace::chown_recursively(dir.path(), &nobody.user).expect("given");
+        let removed = nobody.with_fs_identity(|| remove_all(&space)).expect("it can be nobody");
         removed.expect("removed");
         assert!(!space.exists());
         assert!(other.join("file").exists(), "a link was followed");
         let modes = std::fs::metadata(&other).expect("there").permissions().mode();
         assert_eq!(modes & 0o777, 0o500, "a link was followed");
-        nobody.reading(|| remove_all(&space)).expect("it can be nobody").expect("it is gone");
+        nobody
+            .with_fs_identity(|| remove_all(&space))
+            .expect("it can be nobody")
+            .expect("it is gone");
     }
 
     /// A script that gives the user `nobody` subordinate IDs and then runs its arguments as that

@@ -62,7 +62,7 @@ impl Yard {
 
 pub(crate) fn ended(worker: &WorkerDir) -> ExitStatus {
     let state = worker.wait(LONG).expect("a state");
-    assert_eq!(state, WorkerDirState::Released, "{}: {:?}", worker.uid(), worker.remains());
+    assert_eq!(state, WorkerDirState::Released, "{}: {:?}", worker.uid(), worker.live_processes());
     worker.status().expect("readable").expect("a status")
 }
 

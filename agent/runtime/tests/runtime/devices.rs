@@ -38,7 +38,7 @@ fn spec(yard: &Yard, files: &[PathBuf; 2], script: &str) -> WorkerSpec {
     let names = files.iter().map(|file| file.display().to_string()).collect::<Vec<_>>();
     spec.env.push(("FILES".into(), names.join(" ").into()));
     // A device file that no longer exists is not an error.
-    spec.closed = vec![files[1].clone(), yard.path().join("nvidia9")];
+    spec.closed_devices = vec![files[1].clone(), yard.path().join("nvidia9")];
     spec
 }
 
@@ -61,7 +61,7 @@ fn a_stage_opens_its_own_devices_and_no_others() {
         await_output(&worker, "looked\n");
         // A command that enters the worker has the same restrictions.
         let argv = ["sh", "-c", OPEN].map(str::to_owned);
-        let visit = yard.launcher.enter(&worker, &argv, &BTreeMap::new(), false).output();
+        let visit = yard.launcher.exec_command(&worker, &argv, &BTreeMap::new(), false).output();
         gate.open();
         let status = ended(&worker);
         if !status.isolation.contains("mount-namespace") {
@@ -107,10 +107,11 @@ fn device_numbers_apply_to_stage_and_exec_only_if_all_other_devices_are_closed()
         let mut spec = yard.script(&format!("echo $GPUS; echo looked; {}", gate.wait()));
         spec.env.push(("GPUS".into(), "GPU-a".into()));
         spec.env_if_closed = vec![("GPUS".into(), "0".into())];
-        let worker = yard.start(&WorkerSpec { isolation, closed: vec![closed.clone()], ..spec });
+        let worker =
+            yard.start(&WorkerSpec { isolation, closed_devices: vec![closed.clone()], ..spec });
         await_output(&worker, "looked\n");
         let argv = ["sh", "-c", "echo $GPUS"].map(str::to_owned);
-        let visit = yard.launcher.enter(&worker, &argv, &BTreeMap::new(), false).output();
+        let visit = yard.launcher.exec_command(&worker, &argv, &BTreeMap::new(), false).output();
         gate.open();
         let has_limits = ended(&worker).isolation.split(' ').any(|word| word == "device-limits");
         let expected = if can_close && has_limits { "0\n" } else { "GPU-a\n" };

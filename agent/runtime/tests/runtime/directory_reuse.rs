@@ -39,7 +39,7 @@ fn reused_shim_directory_leaks_nothing_from_previous_worker() {
     let worker = run(&yard, &spares, &first);
     assert_eq!(ended(&worker).code, Some(3));
     let folder = inode(&worker);
-    spares.take_back(&worker).expect("taken back");
+    spares.recycle(&worker).expect("taken back");
     assert!(!worker.path().exists());
     assert!(WorkerDir::scan(yard.path()).expect("scanned").is_empty(), "a spare is no worker");
     let found = std::process::Command::new("grep")
@@ -66,7 +66,7 @@ fn reused_shim_directory_leaks_nothing_from_previous_worker() {
     assert_eq!(records(&worker).len(), 1, "only the end");
     assert!(worker.started_ms().expect("read").is_some());
     // The directory can be reused repeatedly.
-    spares.take_back(&worker).expect("taken back");
+    spares.recycle(&worker).expect("taken back");
     let worker = run(&yard, &spares, &yard.script("echo third"));
     assert_eq!(inode(&worker), folder);
     ended(&worker);
@@ -110,7 +110,7 @@ fn shim_directory_with_unexpected_content_is_not_reused() {
         ended(&worker);
         let folder = inode(&worker);
         harm(worker.path());
-        spares.take_back(&worker).expect("taken back");
+        spares.recycle(&worker).expect("taken back");
         assert!(!worker.path().exists(), "{what}");
         let spare = hidden(yard.path()).into_iter().find(|p| p.to_string_lossy().contains("spare"));
         assert_eq!(spare, None, "{what}: kept");
@@ -128,13 +128,13 @@ fn f25_directory_of_lost_or_unstarted_shim_is_not_reused() {
     let yard = Yard::new();
     let spares = WorkerDirPool::open(yard.path()).expect("opened");
     let worker = run(&yard, &spares, &yard.script("sleep 100"));
-    assert!(matches!(spares.take_back(&worker), Err(WorkerError::Alive { .. })), "it runs");
+    assert!(matches!(spares.recycle(&worker), Err(WorkerError::Alive { .. })), "it runs");
     kill9(worker.shim_pid().expect("readable").expect("a shim"));
     until("the lock to fall", || !worker.is_alive().expect("looked"));
     assert!(worker.clean_up(crate::common::LONG).expect("cleaned").is_empty());
-    spares.take_back(&worker).expect("removed");
+    spares.recycle(&worker).expect("removed");
     let unstarted = spares.create(&yard.script("true")).expect("a worker");
-    spares.take_back(&unstarted).expect("removed");
+    spares.recycle(&unstarted).expect("removed");
     assert_eq!(hidden(yard.path()), Vec::<PathBuf>::new());
 }
 
@@ -147,7 +147,7 @@ fn f24_pool_directories_left_by_crash_are_cleared_on_start() {
     let spares = WorkerDirPool::open(yard.path()).expect("opened");
     let worker = run(&yard, &spares, &yard.script("exit 0"));
     ended(&worker);
-    spares.take_back(&worker).expect("taken back");
+    spares.recycle(&worker).expect("taken back");
     assert_eq!(hidden(yard.path()).len(), 1);
     // Directories that were half emptied, half created and half removed, plus a worker that keeps
     // running.
@@ -181,7 +181,7 @@ fn duplicate_shim_waiting_for_lock_does_not_take_next_worker() {
     while worker.state().expect("a state") != WorkerDirState::Released {
         std::thread::sleep(std::time::Duration::from_micros(100));
     }
-    until("it to be taken back", || match spares.take_back(&worker) {
+    until("it to be taken back", || match spares.recycle(&worker) {
         // The duplicate shim holds the lock briefly before it exits.
         Err(WorkerError::Alive { .. }) => false,
         done => {

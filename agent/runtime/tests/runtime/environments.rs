@@ -68,7 +68,7 @@ fn environment_is_built_once_shared_pinned_and_evicted() {
     assert!(Path::new(words[2]).exists(), "not byte-compiled: {out}");
 
     let kept = cache.evict(0);
-    assert!(kept.keys.is_empty() && kept.left_bytes > 10_000, "a pinned one went: {kept:?}");
+    assert!(kept.keys.is_empty() && kept.remaining_bytes > 10_000, "a pinned one went: {kept:?}");
     let key = env.key.clone();
     drop(built);
     // A child that another test is just starting shares our locks until it calls exec.
@@ -76,7 +76,7 @@ fn environment_is_built_once_shared_pinned_and_evicted() {
     until("the last pin to go", || {
         let evicted = cache.evict(0);
         gone.extend(evicted.keys);
-        evicted.left_bytes == 0
+        evicted.remaining_bytes == 0
     });
     assert_eq!(gone, [key]);
     assert!(!cache.get(&spec, |_| ControlFlow::Continue(())).expect("built again").cached);

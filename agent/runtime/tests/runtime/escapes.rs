@@ -62,7 +62,7 @@ fn watch_end(worker: &WorkerDir, over: WorkerDirState, word: &str) {
         assert!(
             Instant::now() < end,
             "never {over:?}: {:?} {:?}",
-            worker.remains(),
+            worker.live_processes(),
             with_word(word)
         );
         std::thread::sleep(Duration::from_millis(1));
@@ -84,7 +84,7 @@ fn f32_daemon_escaping_its_cgroup_is_killed_before_worker_release() {
     let layout = CgroupLayout::detect();
     let roots: Vec<PathBuf> = layout.writable.values().cloned().collect();
     if roots.is_empty() {
-        skip(format!("leaving a cgroup: none can be made here: {:?}", layout.refused));
+        skip(format!("leaving a cgroup: none can be made here: {:?}", layout.unusable));
     }
     for isolate in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let yard = Yard::new();

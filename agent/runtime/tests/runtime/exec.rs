@@ -18,7 +18,7 @@ const WHERE: &str = "for name in user pid mnt; do readlink /proc/self/ns/$name; 
 fn enter(yard: &Yard, worker: &WorkerDir, script: &str) -> Command {
     let argv = ["sh", "-c", script].map(str::to_owned);
     let env = BTreeMap::from([("OWN".to_owned(), "a = b".to_owned())]);
-    let mut command = yard.launcher.enter(worker, &argv, &env, false);
+    let mut command = yard.launcher.exec_command(worker, &argv, &env, false);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
@@ -115,7 +115,7 @@ fn exec_env_applies_to_command_not_to_entering_helper() {
     let argv = ["sh", "-c", "echo \"$LD_PRELOAD\""].map(str::to_owned);
     // Every loader that acts on this variable prints a warning.
     let env = BTreeMap::from([("LD_PRELOAD".to_owned(), "/no/such/library".to_owned())]);
-    let mut command = yard.launcher.enter(&worker, &argv, &env, false);
+    let mut command = yard.launcher.exec_command(&worker, &argv, &env, false);
     let (code, stdout, stderr) = said(&command.output().expect("it starts"));
     gate.open();
     ended(&worker);

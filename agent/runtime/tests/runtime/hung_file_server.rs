@@ -27,10 +27,10 @@ fn f33_shim_blocked_on_hung_file_server_can_be_killed_cleanly() {
         assert!(worker.kill("it was deaf").expect("allowed"), "{isolate:?}");
         until("the lock to fall", || !worker.is_alive().expect("looked"));
         assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
-        assert_eq!(worker.killed().as_deref(), Some("it was deaf"));
+        assert_eq!(worker.kill_reason().as_deref(), Some("it was deaf"));
         assert!(worker.clean_up(LONG).expect("cleaned").is_empty(), "{isolate:?}");
         assert!(!worker.kill("again").expect("looked"), "it is gone");
-        assert_eq!(worker.killed().as_deref(), Some("it was deaf"));
+        assert_eq!(worker.kill_reason().as_deref(), Some("it was deaf"));
         worker.remove().expect("removed");
     }
 }
@@ -51,7 +51,7 @@ fn f30_kill_does_not_signal_reused_pid() {
         let text = format!("{} {claim}\n", foreign.id());
         std::fs::write(worker.path().join("lock"), text).expect("written");
         assert!(!worker.kill("deaf").expect("looked"), "{claim}");
-        assert_eq!(worker.killed(), None);
+        assert_eq!(worker.kill_reason(), None);
         assert!(foreign.try_wait().expect("looked").is_none(), "a foreign process was killed");
     }
     // The lock names exactly this process, but it is not held, so the shim counts as dead.
@@ -63,7 +63,7 @@ fn f30_kill_does_not_signal_reused_pid() {
     let _lock = hold(&worker);
     assert!(worker.kill("deaf").expect("allowed"));
     assert!(!foreign.wait().expect("reaped").success());
-    assert_eq!(worker.killed().as_deref(), Some("deaf"));
+    assert_eq!(worker.kill_reason().as_deref(), Some("deaf"));
 }
 
 /// Holds the worker's lock to simulate a live shim.
@@ -78,7 +78,7 @@ fn f33_stop_reports_unresponsive_shim_and_succeeds_for_exited_shim() {
     let yard = Yard::new();
     let worker = WorkerDir::create(yard.path(), &yard.script("true")).expect("a worker");
     let lock = hold(&worker);
-    let is_silent = || matches!(worker.stop(Duration::ZERO), Err(WorkerError::Silent { .. }));
+    let is_silent = || matches!(worker.stop(Duration::ZERO), Err(WorkerError::Unresponsive { .. }));
     assert!(is_silent(), "without a socket");
     let mute = UnixListener::bind(worker.path().join("sock")).expect("bound");
     assert!(is_silent(), "it never answers");

@@ -12,7 +12,7 @@ use runyard_testkit::skip;
 fn isolation_probe_matches_worker_isolation() {
     let yard = Yard::new();
     let got = Isolation::probe(&yard.launcher, yard.path()).expect("probed");
-    eprintln!("{got:?}\n{}", got.promise());
+    eprintln!("{got:?}\n{}", got.cleanup_guarantee());
     let (_, status) = yard.run(&yard.script("true"));
     let has = status.isolation.split(' ').any(|w| w == "pid-namespace");
     assert_eq!(got.pid_namespace, has, "{}", status.isolation);
@@ -74,7 +74,7 @@ fn file_kept_with_its_directory_in_private_tmp_retains_content() {
     std::fs::create_dir(&tmp).expect("made");
     let mut spec = yard.script(&format!("cat {}", input.display()));
     spec.tmp = Some(tmp);
-    spec.keep = vec![host.path().into(), input.clone()];
+    spec.preserved_paths = vec![host.path().into(), input.clone()];
     let (worker, status) = yard.run(&spec);
     if !status.isolation.contains("private-tmp") || status.isolation.contains("no-private-tmp") {
         return skip(format!("a file that is kept: {}", status.isolation));
@@ -96,7 +96,7 @@ fn private_tmp_setup_is_all_or_nothing() {
         std::fs::write(tmp.join(name), "").expect("written");
         let mut spec = yard.script(&format!("ls -d {}/", host.path().display()));
         (spec.isolation, spec.tmp) = (isolate, Some(tmp.clone()));
-        (spec.keep, spec.cwd) = (vec![host.path().into()], "/".into());
+        (spec.preserved_paths, spec.cwd) = (vec![host.path().into()], "/".into());
         let (worker, status) = yard.run(&spec);
         std::fs::remove_dir_all(&tmp).expect("removed");
         if !status.isolation.contains("mount-namespace") {
@@ -111,8 +111,8 @@ fn private_tmp_setup_is_all_or_nothing() {
 #[test]
 fn f31_oom_kill_is_reported_with_peak_memory() {
     let layout = CgroupLayout::detect();
-    if !layout.limits("memory") {
-        return skip(format!("a limit of memory: no cgroup for it: {:?}", layout.refused));
+    if !layout.can_limit("memory") {
+        return skip(format!("a limit of memory: no cgroup for it: {:?}", layout.unusable));
     }
     let yard = Yard::new();
     let neighbour = yard.start(&yard.script("sleep 100"));
@@ -137,8 +137,8 @@ fn f31_oom_kill_is_reported_with_peak_memory() {
 #[test]
 fn cpu_bound_stages_share_cpu_in_proportion_to_requests() {
     let layout = CgroupLayout::detect();
-    if !layout.limits("cpu") {
-        return skip(format!("a share of processors: no cgroup for it: {:?}", layout.refused));
+    if !layout.can_limit("cpu") {
+        return skip(format!("a share of processors: no cgroup for it: {:?}", layout.unusable));
     }
     let yard = Yard::new();
     // The second stage has twice as many processes, so without weights it would get twice the CPU
@@ -154,7 +154,7 @@ fn cpu_bound_stages_share_cpu_in_proportion_to_requests() {
     };
     // On cgroup v2, the first stage starts in its cgroup because of its memory limit. The second is
     // moved into one later.
-    let memory = layout.limits("memory").then_some(1 << 30);
+    let memory = layout.can_limit("memory").then_some(1 << 30);
     let (most, least) = (spin(1, 4_000, memory), spin(2, 1_000, None));
     let used = [&most, &least].map(|(worker, _)| {
         let status = ended(worker);
@@ -177,15 +177,16 @@ fn stage_runs_with_no_new_privs() {
     }
     // A container client is exempt, because rootless podman needs a setuid helper.
     let mut client = yard.script("grep NoNewPrivs /proc/self/status");
-    (client.isolation, client.inner) = (IsolationMode::None, vec![("A".into(), "1".into())]);
+    (client.isolation, client.container_env) =
+        (IsolationMode::None, vec![("A".into(), "1".into())]);
     assert_eq!(text(&yard.run(&client).0), "NoNewPrivs:\t0\n");
 }
 
 #[test]
 fn f31_a_fork_bomb_stays_within_its_limit_and_ends() {
     let layout = CgroupLayout::detect();
-    if !layout.limits("pids") {
-        return skip(format!("a limit of processes: no cgroup for it: {:?}", layout.refused));
+    if !layout.can_limit("pids") {
+        return skip(format!("a limit of processes: no cgroup for it: {:?}", layout.unusable));
     }
     let yard = Yard::new();
     let mut spec =
@@ -194,7 +195,7 @@ fn f31_a_fork_bomb_stays_within_its_limit_and_ends() {
     spec.cgroups = layout.plan(&spec.uid, &spec.limits, false);
     let worker = yard.start(&spec);
     await_output(&worker, "fork");
-    let alive = worker.remains().expect("looked").len();
+    let alive = worker.live_processes().expect("looked").len();
     assert!(alive <= 21, "{alive} processes under a limit of 20");
     heard(|| worker.stop(std::time::Duration::ZERO));
     ended(&worker);
@@ -221,7 +222,7 @@ fn f31_a_fork_bomb_stays_within_its_pid_namespace_and_no_cgroup_is_made() {
         }
         let worker = yard.start(&spec);
         await_output(&worker, "full");
-        let alive = worker.remains().expect("looked").len() as u64;
+        let alive = worker.live_processes().expect("looked").len() as u64;
         // Init does not count towards the stage's limit.
         assert!((limit - 10..=limit + 1).contains(&alive), "{alive} processes, {limit} allowed");
         heard(|| worker.stop(std::time::Duration::ZERO));

@@ -33,7 +33,7 @@ impl Host {
             cwd: self.space.work(),
             isolation: isolate,
             // Keep the symlink's target visible, as an agent does.
-            keep: vec![self.data.clone()],
+            preserved_paths: vec![self.data.clone()],
             read_only: vec![(self.data.clone(), place)],
             ..yard.script(script)
         }
@@ -98,7 +98,7 @@ fn a_stage_reads_a_mount_and_changes_nothing_in_it() {
         let mut spec = host.spec(&yard, isolate, &script);
         // A path that is mounted elsewhere need not stay visible at its own location, because it is
         // opened beforehand.
-        spec.keep = vec![changes, host.file.clone()];
+        spec.preserved_paths = vec![changes, host.file.clone()];
         // Mount a file both at a new mount point and over its own host path.
         let own = host.space.work().join("one.csv");
         spec.read_only.extend([(host.file.clone(), own), (host.file.clone(), host.file.clone())]);

@@ -124,7 +124,7 @@ fn f24_agent_interoperates_with_running_older_shim() {
     assert_eq!((running.pid, running.log_offset, running.ended), (4711, 12, false));
     assert_eq!((over.log_offset, over.ended), (311, true));
     worker.stop(Duration::from_secs(5)).expect("heard");
-    worker.deadline(77).expect("heard");
+    worker.set_deadline(77).expect("heard");
     worker.signal(10).expect("heard");
     let refused = worker.signal(0).expect_err("refused").to_string();
     assert!(refused.ends_with("`signal 0`: signal: 0 is no signal"), "{refused}");

@@ -48,7 +48,7 @@ fn simple_command_skips_shell_and_falls_back_if_exec_fails() {
     let yard = Yard::new();
     let shell = |command: &str| {
         let mut spec = yard.script(command);
-        spec.direct = command.split(' ').map(Into::into).collect();
+        spec.direct_argv = command.split(' ').map(Into::into).collect();
         spec
     };
     let (worker, status) = yard.run(&shell("/usr/bin/env"));
@@ -94,7 +94,7 @@ fn worker_directory_cannot_be_launched_twice() {
     let (worker, _) = yard.run(&yard.script("echo x"));
     let error = yard.launcher.launch(worker.path(), &[]).expect_err("started twice");
     assert!(
-        matches!(&error, LaunchError::Refused { why, .. } if why.contains("already started")),
+        matches!(&error, LaunchError::Refused { reason: why, .. } if why.contains("already started")),
         "{error}"
     );
     assert_eq!(text(&worker), "x\n");
@@ -170,7 +170,7 @@ fn a_later_deadline_replaces_an_earlier_one(yard: &Yard, script: &str) {
         let worker = yard.start(&yard.script(script));
         await_output(&worker, "up");
         let (first, later) = (now() + first_ms, now() + 4 * first_ms);
-        let told = [worker.deadline(first), worker.deadline(later)];
+        let told = [worker.set_deadline(first), worker.set_deadline(later)];
         // The shim must receive the second deadline before the first passes. If that took too long,
         // retry with later deadlines.
         if now() >= first {
@@ -216,7 +216,7 @@ fn f22_deadline_expired_while_shim_was_paused_cannot_be_extended() {
     signal(nix::sys::signal::Signal::SIGSTOP);
     crate::common::until("the deadline to pass", || now() > deadline);
     // The shim reads this request as soon as it resumes.
-    let _ = worker.deadline(now() + 3_600_000);
+    let _ = worker.set_deadline(now() + 3_600_000);
     signal(nix::sys::signal::Signal::SIGCONT);
     assert_eq!(ended(&worker).reason, ExitReason::Deadline);
 }
@@ -229,11 +229,11 @@ fn f22_process_started_by_container_daemon_ends_with_its_client() {
     for script in [deaf, "echo up"] {
         let mut spec = yard.script(script);
         spec.isolation = IsolationMode::None;
-        spec.inner = vec![("A".into(), "1".into())];
+        spec.container_env = vec![("A".into(), "1".into())];
         // This process is not a child of the shim.
         let mut contained = std::process::Command::new("sleep")
             .arg("60")
-            .env(runyard_runtime::MARK, &spec.uid)
+            .env(runyard_runtime::WORKER_MARKER, &spec.uid)
             .spawn()
             .expect("it starts");
         let worker = yard.start(&spec);
@@ -268,7 +268,7 @@ fn time_limits_are_enforced_without_timerfd() {
     let status = overdue(&yard);
     assert_eq!((status.reason, status.signal), (ExitReason::Timeout, Some(9)));
     let worker = yard.start(&yard.script("sleep 100"));
-    heard(|| worker.deadline(runyard_runtime::clock::boottime_ms() + 100));
+    heard(|| worker.set_deadline(runyard_runtime::clock::boottime_ms() + 100));
     assert_eq!(ended(&worker).reason, ExitReason::Deadline);
     let worker = yard.start(&yard.script("trap '' TERM; echo up; while :; do sleep 0.05; done"));
     await_output(&worker, "up");
@@ -327,7 +327,7 @@ fn await_hydra(worker: &WorkerDir) {
     for head in ["one", "two"] {
         await_output(worker, head);
     }
-    until("all its processes", || worker.remains().expect("looked").len() >= 5);
+    until("all its processes", || worker.live_processes().expect("looked").len() >= 5);
 }
 
 #[test]
@@ -417,7 +417,7 @@ fn f32_daemons_die_within_the_grace_and_two_seconds() {
         let status = ended(&worker);
         assert!(begin.elapsed() >= Duration::from_millis(300), "the grace was cut short");
         assert_eq!((status.signal, status.reason), (Some(9), ExitReason::Stopped), "{status:?}");
-        assert!(worker.remains().expect("looked").is_empty(), "{isolate:?}");
+        assert!(worker.live_processes().expect("looked").is_empty(), "{isolate:?}");
         // A stage that exits on its own while its daemons keep running and hold the pipes open.
         let mut spec = yard.script(
             &HYDRA
@@ -427,7 +427,7 @@ fn f32_daemons_die_within_the_grace_and_two_seconds() {
         spec.isolation = isolate;
         let (worker, status) = yard.run(&spec);
         assert_eq!(status.code, Some(9), "{isolate:?} {status:?}");
-        assert!(worker.remains().expect("looked").is_empty(), "{isolate:?}");
+        assert!(worker.live_processes().expect("looked").is_empty(), "{isolate:?}");
     }
 }
 

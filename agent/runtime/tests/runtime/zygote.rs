@@ -60,5 +60,5 @@ fn launch_fails_when_every_zygote_dies() {
     let worker = WorkerDir::create(yard.path(), &yard.script("exit 2")).expect("a worker");
     let launcher = Launcher::new(Path::new("/bin/true")).expect("a launcher");
     let error = launcher.launch(worker.path(), &[]).expect_err("no shim comes");
-    assert!(matches!(error, LaunchError::Silent { .. }), "{error}");
+    assert!(matches!(error, LaunchError::Unresponsive { .. }), "{error}");
 }

@@ -57,7 +57,9 @@ fn is_transient(connection: &ConnectionConfig, error: &DialError) -> bool {
     match error {
         DialError::Timeout { .. } | DialError::Tls { .. } | DialError::Http(_) => true,
         DialError::Connect { .. } => !(connection.is_stopped && is_local_cluster(connection)),
-        DialError::All { errors } => errors.iter().all(|error| is_transient(connection, error)),
+        DialError::AllFailed { errors } => {
+            errors.iter().all(|error| is_transient(connection, error))
+        }
         _ => false,
     }
 }

@@ -121,7 +121,7 @@ impl ExecStream {
                         stderr_buffer.write_all(&bytes).await.map_err(write_error)?;
                     }
                     Some(worker_output::Part::End(_)) => stdout_buffer = None,
-                    Some(worker_output::Part::Taken(bytes)) => window.taken(bytes),
+                    Some(worker_output::Part::Taken(bytes)) => window.acknowledge(bytes),
                     Some(worker_output::Part::Exited(exited)) => {
                         drop(stderr_buffer);
                         return Ok(exited.code);

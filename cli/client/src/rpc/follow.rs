@@ -22,7 +22,7 @@ pub enum RunUpdate {
     /// A record of the run's log.
     Log(v1::LogRecord),
     /// Why none of the run's tasks is running. Sent only after a long wait.
-    Waits(Box<v1::WhyResponse>),
+    WaitReason(Box<v1::WhyResponse>),
 }
 
 /// Number of updates buffered for a slow reader before backpressure applies.
@@ -163,7 +163,7 @@ impl WaitReasonPoll {
 }
 
 /// Returns whether a run has a queued task and no active one.
-pub fn waits(run: &v1::Run) -> bool {
+pub fn is_run_waiting(run: &v1::Run) -> bool {
     let has_task_in = |states: &[&str]| {
         run.stages
             .iter()
@@ -183,7 +183,7 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
     loop {
         let current = client.run(run).await?;
         let has_finished = is_finished(&current.state);
-        let is_waiting = waits(&current);
+        let is_waiting = is_run_waiting(&current);
         if last_sent.as_ref() != Some(&current) {
             last_sent = Some(current.clone());
             if sender.send(Ok(RunUpdate::Run(Box::new(current)))).await.is_err() {
@@ -197,13 +197,13 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
         // The reason is optional, so a failed request is ignored.
         if wait_reason_poll.is_due(is_waiting, Instant::now())
             && let Ok(reason) = client.why(run).await
-            && sender.send(Ok(RunUpdate::Waits(Box::new(reason)))).await.is_err()
+            && sender.send(Ok(RunUpdate::WaitReason(Box::new(reason)))).await.is_err()
         {
             return Ok(());
         }
 
         let Some(stream) = &mut events else {
-            let (index, _) = client.list(true, 1).await?;
+            let (index, _) = client.list_runs(true, 1).await?;
             let request = v1::EventsRequest {
                 from_index: index + 1,
                 follow: true,

@@ -84,7 +84,8 @@ impl LogStream {
             }
         }
 
-        self.stream = Some(self.client.reader().runs().logs(request).await?.into_inner());
+        self.stream =
+            Some(self.client.stale_if_leaderless().runs().logs(request).await?.into_inner());
         Ok(())
     }
 }

@@ -14,13 +14,13 @@ pub struct RunTarget {
     pub run: String,
     /// The part after the run name: `train`, `train[3]`, `train[3].2` or `train[3].2:0`. Empty for
     /// the run itself.
-    pub rest: String,
+    pub subpath: String,
 }
 
 impl RunTarget {
     /// Returns the full key, including the run name.
     pub fn key(&self) -> String {
-        match self.rest.as_str() {
+        match self.subpath.as_str() {
             "" => self.run.clone(),
             rest => format!("{}/{rest}", self.run),
         }
@@ -28,9 +28,9 @@ impl RunTarget {
 
     /// Returns the stage's name, if the target names one.
     pub fn stage(&self) -> Option<&str> {
-        let stage = self.rest.split(['[', ':']).next().unwrap_or_default();
+        let stage = self.subpath.split(['[', ':']).next().unwrap_or_default();
         // `train.2` is an attempt of `train`, but stage names may also contain dots.
-        let has_index = self.rest.contains('[');
+        let has_index = self.subpath.contains('[');
         let stage = match stage.rsplit_once('.') {
             Some((name, number)) if !has_index && number.bytes().all(|b| b.is_ascii_digit()) => {
                 name
@@ -62,17 +62,17 @@ const PREFIX_MIN: usize = 4;
 impl Client {
     /// Resolves a run name (`digits-42`), `@last` or a unique uid prefix, optionally followed by
     /// `/STAGE` and `[INDEX]` or `[LABEL]`.
-    pub async fn target(&self, text: &str) -> Result<RunTarget> {
+    pub async fn resolve_target(&self, text: &str) -> Result<RunTarget> {
         let (head, rest) = text.split_once('/').unwrap_or((text, ""));
         let run = self.resolve_run_name(head).await?;
-        let rest = match label(rest) {
+        let rest = match split_label(rest) {
             None => rest.to_owned(),
             Some((stage, label, tail)) => {
                 let index = task_index(&self.run(&run).await?, stage, label)?;
                 format!("{stage}[{index}]{tail}")
             }
         };
-        Ok(RunTarget { run, rest })
+        Ok(RunTarget { run, subpath: rest })
     }
 
     async fn resolve_run_name(&self, head: &str) -> Result<String> {
@@ -81,7 +81,7 @@ impl Client {
         }
 
         if head == "@last" {
-            let (_, runs) = self.list(true, 1).await?;
+            let (_, runs) = self.list_runs(true, 1).await?;
             let last = runs.into_iter().max_by_key(|run| run.created_ms);
             return last.map(|run| run.name).ok_or_else(|| {
                 CliError::not_found("no runs yet").help("start one with `runyard run`")
@@ -94,7 +94,7 @@ impl Client {
                 .help("run names look like digits-42; list them with `runyard ps -a`"));
         }
 
-        let (_, runs) = self.list(true, 0).await?;
+        let (_, runs) = self.list_runs(true, 0).await?;
         let matching_runs: Vec<&v1::Run> =
             runs.iter().filter(|run| run.uid.starts_with(&prefix)).collect();
         match matching_runs.as_slice() {
@@ -125,7 +125,7 @@ impl Client {
 
 /// Splits `train[seed=0,suite=ood].2` into (`train`, `seed=0,suite=ood`, `.2`). Returns `None` if
 /// there is no label.
-fn label(rest: &str) -> Option<(&str, &str, &str)> {
+fn split_label(rest: &str) -> Option<(&str, &str, &str)> {
     let (stage, tail) = rest.split_once('[')?;
     let (label, tail) = tail.rsplit_once(']')?;
     label.contains('=').then_some((stage, label, tail))
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     fn target(rest: &str) -> RunTarget {
-        RunTarget { run: "digits-42".into(), rest: rest.into() }
+        RunTarget { run: "digits-42".into(), subpath: rest.into() }
     }
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
         assert!(target("train[3].2").covers("digits-42/train[3]"));
         assert!(!target("train").covers("digits-42/train2"));
         assert!(
-            !RunTarget { run: "digits-4".into(), rest: String::new() }.covers("digits-42/train")
+            !RunTarget { run: "digits-4".into(), subpath: String::new() }.covers("digits-42/train")
         );
     }
 
@@ -202,8 +202,11 @@ mod tests {
             ..Default::default()
         };
         let run = v1::Run { name: "d-1".into(), stages: vec![stage], ..Default::default() };
-        assert_eq!(label("eval[suite=ood, seed=0].2"), Some(("eval", "suite=ood, seed=0", ".2")));
-        assert_eq!(label("eval[3]"), None);
+        assert_eq!(
+            split_label("eval[suite=ood, seed=0].2"),
+            Some(("eval", "suite=ood, seed=0", ".2"))
+        );
+        assert_eq!(split_label("eval[3]"), None);
         assert_eq!(task_index(&run, "eval", "suite=ood, seed=0").expect("is there"), 1);
         assert!(
             task_index(&run, "eval", "suite=x")

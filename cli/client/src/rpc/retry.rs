@@ -54,7 +54,7 @@ impl Client {
     }
 
     fn with_idempotency_key(&self) -> Self {
-        Self { auth: self.auth.clone().keyed(), ..self.clone() }
+        Self { auth: self.auth.clone().with_idempotency_key(), ..self.clone() }
     }
 }
 

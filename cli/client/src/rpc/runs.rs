@@ -48,7 +48,11 @@ impl Client {
 
     /// Lists up to `limit` runs (0 for all), newest first, and returns them with the index they
     /// were read at.
-    pub async fn list(&self, include_finished: bool, limit: u32) -> Result<(u64, Vec<v1::Run>)> {
+    pub async fn list_runs(
+        &self,
+        include_finished: bool,
+        limit: u32,
+    ) -> Result<(u64, Vec<v1::Run>)> {
         let mut items = Vec::new();
         let mut page_token = String::new();
         let mut index = None;

@@ -46,7 +46,7 @@ impl ReadPhase {
     }
 
     fn last(client: &Client) -> Self {
-        Self { client: client.reader(), leader_wait_start: None }
+        Self { client: client.stale_if_leaderless(), leader_wait_start: None }
     }
 
     fn schedule(&self) -> RetrySchedule {
@@ -97,12 +97,12 @@ impl Client {
 
     /// Returns a client that accepts stale responses if the fallback is already active. Used for
     /// operations that span several requests, such as logs and downloads.
-    pub(super) fn reader(&self) -> Self {
+    pub(super) fn stale_if_leaderless(&self) -> Self {
         let is_stale = self
             .stale_reads
             .as_ref()
             .is_some_and(|stale_reads| stale_reads.is_active.load(Ordering::Relaxed));
-        if is_stale { self.clone().stale() } else { self.clone() }
+        if is_stale { self.clone().accepting_stale() } else { self.clone() }
     }
 
     /// Activates stale reads if the cluster has no leader. The timeout alone could also mean that
@@ -110,7 +110,7 @@ impl Client {
     async fn activate_if_leaderless(&self) {
         let Some(stale_reads) = &self.stale_reads else { return };
 
-        let mut fleet = self.clone().stale().fleet();
+        let mut fleet = self.clone().accepting_stale().fleet();
         // A coordinator that cannot report its status cannot serve other stale reads either.
         let Ok(status) = once(fleet.status(v1::StatusRequest {})).await else { return };
         if status.age_ms > 0 && status.peers.iter().all(|peer| peer.role != "leader") {

@@ -10,7 +10,7 @@ impl Client {
     pub async fn sweep(&self, target: &RunTarget) -> Result<v1::Sweep> {
         self.read(|client| {
             let mut sweeps = client.sweeps();
-            let (run, stage) = (target.run.clone(), target.rest.clone());
+            let (run, stage) = (target.run.clone(), target.subpath.clone());
             let request = v1::GetSweepRequest { project: client.project, run, stage };
             async move { sweeps.get_sweep(request).await }
         })
@@ -29,7 +29,7 @@ impl Client {
             let request = v1::ExtendSweepRequest {
                 project: client.project,
                 run: target.run.clone(),
-                stage: target.rest.clone(),
+                stage: target.subpath.clone(),
                 trials,
                 gpu_ms,
             };
@@ -49,7 +49,7 @@ impl Client {
             let request = v1::StopSweepRequest {
                 project: client.project,
                 run: target.run.clone(),
-                stage: target.rest.clone(),
+                stage: target.subpath.clone(),
                 now: cancel_running,
             };
             async move { sweeps.stop_sweep(request).await }

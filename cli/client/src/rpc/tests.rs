@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use super::*;
 
 fn client_of(fake: &FakeCoordinator) -> Client {
-    Client::over(fake.channel.clone(), None, "default")
+    Client::from_channel(fake.channel.clone(), None, "default")
 }
 
 /// Serves `fake` over TLS, and returns settings whose first address refuses connections.
@@ -44,7 +44,8 @@ async fn retried_submission_keeps_its_idempotency_key() {
     let failures = [Status::unavailable("no leader"), Status::unavailable("no leader")];
     let script = FakeScript { submit_failures: failures.into(), ..FakeScript::default() };
     let fake = FakeCoordinator::start(script).await;
-    let request = v1::SubmitRequest { idempotency_key: new_key(), ..Default::default() };
+    let request =
+        v1::SubmitRequest { idempotency_key: new_idempotency_key(), ..Default::default() };
     let answer = client_of(&fake).submit(request.clone()).await.expect("third time lucky");
     assert_eq!(answer.run, "d-1");
     let submissions = fake.script().submissions.clone();
@@ -103,7 +104,7 @@ async fn rejected_request_is_not_retried() {
 async fn bearer_token_is_sent_with_request() {
     let fake = FakeCoordinator::start(FakeScript::default()).await;
     let token = UserToken::generate();
-    let client = Client::over(fake.channel.clone(), Some(&token), "default");
+    let client = Client::from_channel(fake.channel.clone(), Some(&token), "default");
     client.submit(v1::SubmitRequest::default()).await.expect("works");
     assert_eq!(fake.script().authorization, [format!("Bearer {}", token.expose())]);
 }
@@ -147,7 +148,7 @@ async fn follow_yields_run_states_and_log_then_ends() {
         match happening.expect("no error") {
             RunUpdate::Run(run) => seen.push(run.state),
             RunUpdate::Log(record) => text.push_str(&String::from_utf8_lossy(&record.data)),
-            RunUpdate::Waits(_) => panic!("it begins at once"),
+            RunUpdate::WaitReason(_) => panic!("it begins at once"),
         }
     }
     assert_eq!(seen, ["queued", "running", "succeeded"]);
@@ -165,7 +166,9 @@ async fn follow_reports_wait_reason_for_queued_run() {
     let mut follow = client_of(&fake).follow_state("d-1");
     let told = async {
         loop {
-            if let RunUpdate::Waits(why) = follow.next().await.expect("more").expect("no error") {
+            if let RunUpdate::WaitReason(why) =
+                follow.next().await.expect("more").expect("no error")
+            {
                 return why.task;
             }
         }
@@ -225,7 +228,7 @@ async fn run_target_resolves_names_last_alias_and_uid_prefixes() {
     let fake =
         FakeCoordinator::start(FakeScript { listed_runs: runs, ..FakeScript::default() }).await;
     let key = |text: &'static str| async {
-        client_of(&fake).target(text).await.map(|target| target.key())
+        client_of(&fake).resolve_target(text).await.map(|target| target.key())
     };
     assert_eq!(key("d-9/train[3].2").await.expect("is a name"), "d-9/train[3].2");
     assert_eq!(key("@last/train").await.expect("there is one"), "d-3/train");
@@ -234,14 +237,14 @@ async fn run_target_resolves_names_last_alias_and_uid_prefixes() {
     assert!(several.kind == CliErrorKind::Usage && several.render().contains("d-2, d-1"));
     assert_eq!(key("01KZ").await.expect_err("is none").kind, CliErrorKind::NotFound);
     assert_eq!(key("no run").await.expect_err("is none").kind, CliErrorKind::Usage);
-    let (_, two) = client_of(&fake).list(true, 2).await.expect("lists");
+    let (_, two) = client_of(&fake).list_runs(true, 2).await.expect("lists");
     assert_eq!(two.len(), 2);
 }
 
 #[tokio::test]
 async fn refused_connection_is_unreachable_error() {
     let endpoint = tonic::transport::Endpoint::from_static("http://127.0.0.1:1");
-    let client = Client::over(endpoint.connect_lazy(), None, "default");
+    let client = Client::from_channel(endpoint.connect_lazy(), None, "default");
     let answer: Result<v1::Run> = super::retry::retry_for(Duration::from_millis(100), || {
         let mut runs = client.runs();
         async move { runs.get(v1::GetRunRequest::default()).await }

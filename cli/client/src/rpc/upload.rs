@@ -50,19 +50,19 @@ impl Client {
         paths: &CliPaths,
         progress: &Progress,
     ) -> Result<UploadedTree> {
-        let folder = whole(folder)?;
+        let folder = canonical_folder(folder)?;
         let (bar, uploader) =
             self.uploader("uploading", "code", &folder, "code", paths, progress)?;
         let upload_result = uploader.snapshot_code(&folder).await;
         bar.finish();
         let published = upload_result.map_err(|error| {
-            transfer(error, &format!("failed to upload the code in `{}`", folder.display()))
+            transfer_error(error, &format!("failed to upload the code in `{}`", folder.display()))
         })?;
 
         for skipped in &published.skipped {
             progress.line(&format!(
                 "excluded from the code snapshot: {} ({})",
-                skipped.path, skipped.why
+                skipped.path, skipped.reason
             ));
         }
         Ok(published.into())
@@ -70,15 +70,15 @@ impl Client {
 
     /// Uploads a `file:` input, even if git ignores it. The input is a file or directory under
     /// `folder`, or a symlink there that points anywhere on this host.
-    pub async fn send_input(
+    pub async fn upload_input(
         &self,
         folder: &Path,
         path: &str,
         paths: &CliPaths,
         progress: &Progress,
     ) -> Result<UploadedTree> {
-        let folder = whole(folder)?;
-        let input_path = named(&folder, path)?;
+        let folder = canonical_folder(folder)?;
+        let input_path = checked_input_path(&folder, path)?;
         if let Ok(link_target) = fs_err::canonicalize(&input_path)
             && link_target != input_path
         {
@@ -90,7 +90,7 @@ impl Client {
         let upload_result = uploader.publish_user_path(&input_path).await;
         bar.finish();
         let published = upload_result
-            .map_err(|error| transfer(error, &format!("failed to upload `file:{path}`")))?;
+            .map_err(|error| transfer_error(error, &format!("failed to upload `file:{path}`")))?;
         Ok(published.into())
     }
 
@@ -109,8 +109,9 @@ impl Client {
             client.uploader("uploading", "program", &file, "", paths, progress)?;
         let upload_result = uploader.publish_user_path(&file).await;
         bar.finish();
-        let published = upload_result
-            .map_err(|error| transfer(error, &format!("failed to upload `{}`", file.display())))?;
+        let published = upload_result.map_err(|error| {
+            transfer_error(error, &format!("failed to upload `{}`", file.display()))
+        })?;
         Ok(published.into())
     }
 
@@ -127,16 +128,17 @@ impl Client {
         let partial_dir =
             destination.with_file_name(format!(".{name}.{}.part", std::process::id()));
 
-        let bar = progress.bytes("downloading");
-        let downloader = Downloader::new(self.remote()?).with_progress(bar_updater(&bar));
+        let bar = progress.byte_bar("downloading");
+        let downloader = Downloader::new(self.remote_store()?).with_progress(bar_updater(&bar));
         let fetched = downloader.fetch(root, &partial_dir).await;
         bar.finish();
 
         let result = match fetched {
             Ok(_) => move_download_into_place(&partial_dir, destination, replace),
-            Err(error) => {
-                Err(transfer(error, &format!("failed to download `{}`", destination.display())))
-            }
+            Err(error) => Err(transfer_error(
+                error,
+                &format!("failed to download `{}`", destination.display()),
+            )),
         };
         if result.is_err() {
             // Remove the partial download. If that fails too, the original error is the more useful
@@ -156,9 +158,9 @@ impl Client {
         description: &str,
         bytes_max: u64,
     ) -> Result<Vec<(String, Vec<u8>)>> {
-        let remote = &self.remote()?;
+        let remote = &self.remote_store()?;
         let failure_message = format!("failed to download {description}");
-        let to_cli_error = |error| transfer(error, &failure_message);
+        let to_cli_error = |error| transfer_error(error, &failure_message);
         let tree =
             Downloader::new(remote.clone()).tree(parse_root(root)?).await.map_err(to_cli_error)?;
         if tree.bytes() > bytes_max {
@@ -192,17 +194,17 @@ impl Client {
         paths: &CliPaths,
         progress: &Progress,
     ) -> Result<(ByteProgress, Uploader)> {
-        let bar = progress.bytes(progress_label);
-        let uploader = Uploader::new(self.remote()?)
+        let bar = progress.byte_bar(progress_label);
+        let uploader = Uploader::new(self.remote_store()?)
             .with_stat_cache(stat_cache_file(paths, kind, folder, input_name))
             .with_progress(bar_updater(&bar));
         Ok((bar, uploader))
     }
 
-    pub(super) fn remote(&self) -> Result<RemoteStore> {
+    pub(super) fn remote_store(&self) -> Result<RemoteStore> {
         let project =
             ProjectName::new(&self.project).map_err(|error| CliError::usage(error.to_string()))?;
-        let request = self.reader().auth.call(tonic::Request::new(()))?;
+        let request = self.stale_if_leaderless().auth.call(tonic::Request::new(()))?;
         let metadata: MetadataMap = request.metadata().clone();
         Ok(RemoteStore::new(self.channel.clone(), project).with_metadata(metadata))
     }
@@ -226,14 +228,14 @@ pub(super) fn stat_cache_file(
 }
 
 /// Canonicalizes `folder`, so that each directory has exactly one name.
-pub(super) fn whole(folder: &Path) -> Result<PathBuf> {
+pub(super) fn canonical_folder(folder: &Path) -> Result<PathBuf> {
     fs_err::canonicalize(folder)
         .context(CliErrorKind::NotFound, || format!("directory `{}` not found", folder.display()))
 }
 
 /// Returns the path of a `file:` input. Rejects a symlink that leads out of `folder` and may have
 /// been committed to git.
-pub(super) fn named(folder: &Path, path: &str) -> Result<PathBuf> {
+pub(super) fn checked_input_path(folder: &Path, path: &str) -> Result<PathBuf> {
     let relative_path = RelPath::parse(path).context(CliErrorKind::Usage, || {
         format!("`file:{path}` is not a valid path inside the pipeline file's directory")
     })?;
@@ -304,7 +306,7 @@ pub(super) fn parse_root(root: &str) -> Result<Digest> {
 }
 
 /// Converts a transfer error into a `CliError`.
-pub(super) fn transfer(error: TransferError, failure_message: &str) -> CliError {
+pub(super) fn transfer_error(error: TransferError, failure_message: &str) -> CliError {
     match error {
         TransferError::Remote { source, .. } => {
             let error = CliError::from(source);
@@ -328,7 +330,7 @@ mod tests {
     fn symlink_out_of_repository_is_followed_only_if_uncommitted() {
         let (elsewhere, dir) =
             (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
-        let folder = whole(dir.path()).expect("it is there");
+        let folder = canonical_folder(dir.path()).expect("it is there");
         let within = folder.join("vendor/lib");
         fs_err::create_dir_all(&within).expect("made");
         fs_err::create_dir_all(elsewhere.path().join("sub")).expect("made");
@@ -340,19 +342,23 @@ mod tests {
         for link in ["data", ":x", "vendor/lib/data"] {
             let place = folder.join(link);
             std::os::unix::fs::symlink(elsewhere.path(), &place).expect("linked");
-            assert_eq!(named(&folder, link).expect("ours"), place);
+            assert_eq!(checked_input_path(&folder, link).expect("ours"), place);
         }
         assert!(git(&folder, &["init"]), "git is needed to build this, too");
-        assert_eq!(named(&folder, "data").expect("not committed"), folder.join("data"));
+        assert_eq!(
+            checked_input_path(&folder, "data").expect("not committed"),
+            folder.join("data")
+        );
         assert!(git(&within, &["init"]) && git(&within, &["add", "data"]));
         assert!(git(&folder, &["--literal-pathspecs", "add", "data", ":x"]));
         for path in ["data", "data/sub", ":x", "vendor/lib/data"] {
-            let error = named(&folder, path).expect_err("refused").to_string();
+            let error = checked_input_path(&folder, path).expect_err("refused").to_string();
             assert!(error.contains(", and the symlink is tracked by git"), "{error}");
         }
         let newer = "[core]\nrepositoryformatversion = 99\n";
         fs_err::write(within.join(".git/config"), newer).expect("written");
-        let error = named(&folder, "vendor/lib/data").expect_err("refused").to_string();
+        let error =
+            checked_input_path(&folder, "vendor/lib/data").expect_err("refused").to_string();
         assert!(error.contains("could not determine"), "{error}");
     }
 }

@@ -8,23 +8,23 @@ use runyard_errors::Result;
 use runyard_output::Progress;
 
 use super::Client;
-use super::upload::{named, transfer, whole};
+use super::upload::{canonical_folder, checked_input_path, transfer_error};
 use crate::paths::CliPaths;
 
 /// Returns the total size in bytes of the code in `folder` and the `file:` inputs. Reads only file
 /// metadata.
 pub fn source_size<'p>(folder: &Path, inputs: impl IntoIterator<Item = &'p String>) -> Result<u64> {
-    let folder = whole(folder)?;
+    let folder = canonical_folder(folder)?;
     let code = scan_code(&folder, ScanLimits::default()).map_err(|error| {
         let failure_message = format!("failed to read the code in `{}`", folder.display());
-        transfer(TransferError::File(error), &failure_message)
+        transfer_error(TransferError::File(error), &failure_message)
     })?;
 
     let mut bytes = code.bytes();
     for path in inputs {
-        let input =
-            scan_user_path(&named(&folder, path)?, ScanLimits::default()).map_err(|error| {
-                transfer(TransferError::File(error), &format!("failed to read `file:{path}`"))
+        let input = scan_user_path(&checked_input_path(&folder, path)?, ScanLimits::default())
+            .map_err(|error| {
+                transfer_error(TransferError::File(error), &format!("failed to read `file:{path}`"))
             })?;
         bytes += input.bytes();
     }
@@ -39,12 +39,12 @@ impl Client {
         paths: &CliPaths,
         progress: &Progress,
     ) -> Result<MeasuredTree> {
-        let folder = whole(folder)?;
+        let folder = canonical_folder(folder)?;
         let (bar, uploader) = self.uploader("reading", "code", &folder, "code", paths, progress)?;
         let measured = uploader.measure_code(&folder).await;
         bar.finish();
         measured.map_err(|error| {
-            transfer(error, &format!("failed to read the code in `{}`", folder.display()))
+            transfer_error(error, &format!("failed to read the code in `{}`", folder.display()))
         })
     }
 
@@ -56,11 +56,11 @@ impl Client {
         paths: &CliPaths,
         progress: &Progress,
     ) -> Result<MeasuredTree> {
-        let folder = whole(folder)?;
-        let input_path = named(&folder, path)?;
+        let folder = canonical_folder(folder)?;
+        let input_path = checked_input_path(&folder, path)?;
         let (bar, uploader) = self.uploader("reading", "input", &folder, path, paths, progress)?;
         let measured = uploader.measure_user_path(&input_path).await;
         bar.finish();
-        measured.map_err(|error| transfer(error, &format!("failed to read `file:{path}`")))
+        measured.map_err(|error| transfer_error(error, &format!("failed to read `file:{path}`")))
     }
 }

@@ -10,7 +10,7 @@ use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, bytes, count};
 
 use super::Client;
-use super::upload::{bar_updater, parse_root, stat_cache_file, transfer};
+use super::upload::{bar_updater, parse_root, stat_cache_file, transfer_error};
 use crate::paths::CliPaths;
 
 /// The kind of the stat caches that uploads and downloads of a directory share.
@@ -41,8 +41,8 @@ impl Client {
         let scan = || tokio::task::block_in_place(scan).map_err(|error| to_cli_error(error.into()));
         let listing = Arc::new(scan()?);
 
-        let bar = progress.bytes("uploading");
-        let mut uploader = runyard_blobs::Uploader::new(self.remote()?)
+        let bar = progress.byte_bar("uploading");
+        let mut uploader = runyard_blobs::Uploader::new(self.remote_store()?)
             .rejecting_changes()
             .with_progress(bar_updater(&bar));
         if let Some(path) = path {
@@ -60,7 +60,7 @@ impl Client {
 
     /// Fetches the listing of a tree.
     pub async fn tree_listing(&self, root: &str) -> Result<Tree> {
-        let listing = Downloader::new(self.remote()?).tree(parse_root(root)?).await;
+        let listing = Downloader::new(self.remote_store()?).tree(parse_root(root)?).await;
         listing.map_err(|error| data_transfer_error(error, "failed to list the version's files"))
     }
 
@@ -105,7 +105,7 @@ impl Client {
                     .map(|chunk| u64::from(chunk.len))
                     .sum::<u64>();
             }
-            Ok(bytes + downloader.fetch_files(&pending.whole, Vec::new(), &staging).await?.bytes)
+            Ok(bytes + downloader.fetch_files(&pending.unstaged, Vec::new(), &staging).await?.bytes)
         })
         .await
     }
@@ -116,8 +116,8 @@ impl Client {
         failure_message: &str,
         work: impl AsyncFnOnce(Downloader) -> Result<T, TransferError>,
     ) -> Result<T> {
-        let bar = progress.bytes("downloading");
-        let downloader = Downloader::new(self.remote()?).with_progress(bar_updater(&bar));
+        let bar = progress.byte_bar("downloading");
+        let downloader = Downloader::new(self.remote_store()?).with_progress(bar_updater(&bar));
         let result = work(downloader).await;
         bar.finish();
         result.map_err(|error| data_transfer_error(error, failure_message))
@@ -159,7 +159,7 @@ pub fn data_transfer_error(error: TransferError, failure_message: &str) -> CliEr
         TransferError::File(_) | TransferError::Tree(_) => {
             return CliError::usage(failure_message).because(error);
         }
-        _ => return transfer(error, failure_message),
+        _ => return transfer_error(error, failure_message),
     };
     CliError::new(kind, failure_message).because(error).help(help)
 }
@@ -171,8 +171,8 @@ mod tests {
     #[test]
     fn full_disk_and_changing_file_have_a_cause_and_a_remedy() {
         let source = ErrorKind::StorageFull.into();
-        let full = FileError::Io { what: "write", path: "data/a".into(), source };
-        let changed = FileError::Changed { path: "data/a".into(), how: "modified" };
+        let full = FileError::Io { operation: "write", path: "data/a".into(), source };
+        let changed = FileError::Changed { path: "data/a".into(), change: "modified" };
         for (error, remedy) in [(full, "free space"), (changed, "no longer being written")] {
             let text = data_transfer_error(error.into(), "failed").render();
             assert!(text.contains("data/a") && text.contains(remedy), "{text}");

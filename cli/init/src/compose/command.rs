@@ -17,11 +17,11 @@ pub(super) struct ScriptCommandLine {
 
 impl ScriptCommandLine {
     pub(super) fn new(script: &Script) -> Self {
-        Self { parts: vec![script.launch.clone()], positional_by_index: BTreeMap::new() }
+        Self { parts: vec![script.launch_command.clone()], positional_by_index: BTreeMap::new() }
     }
 
     /// Passes `value` for `option`.
-    pub(super) fn give(&mut self, script: &Script, option: &ScriptOption, value: &str) {
+    pub(super) fn pass_option(&mut self, script: &Script, option: &ScriptOption, value: &str) {
         if !option.flag.is_empty() {
             self.parts.push(format!("{} {value}", option.flag));
             return;
@@ -32,7 +32,7 @@ impl ScriptCommandLine {
     }
 
     /// Sets a switch.
-    pub(super) fn switch(&mut self, option: &ScriptOption) {
+    pub(super) fn set_switch(&mut self, option: &ScriptOption) {
         self.parts.push(option.flag.clone());
     }
 

@@ -85,7 +85,7 @@ fn render(
             &format!("{omitted} more stages or files were not imported"),
         ));
     }
-    if repository.environment.gpu && enabled_stages().next().is_some() {
+    if repository.environment.uses_gpu && enabled_stages().next().is_some() {
         let message = "DVC does not say which stages need a GPU, and a stage gets none by default: add \
                        `resources: { gpu: 1 }` to those that do";
         gaps.push(PipelineGap::new(None, message));

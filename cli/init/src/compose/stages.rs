@@ -16,7 +16,7 @@ use super::{PLACEHOLDER_STAGE, yaml};
 use crate::gap::PipelineGap;
 use crate::options::ScriptOption;
 use crate::python::PyValue;
-use crate::repository::{CodeIndex, Repository, Script, within};
+use crate::repository::{CodeIndex, Repository, Script, is_within};
 use crate::role::{OptionRole, role};
 
 /// Accumulates the generated stages, parameters and notes.
@@ -38,19 +38,19 @@ pub(super) struct PipelineComposer<'a> {
     /// Whether the gate was written, and not commented out.
     has_gate: bool,
     /// The directory that training writes the model to, if known.
-    model: Option<String>,
+    model_folder: Option<String>,
     /// The model's file name in that directory, if the model is a single file with a known name.
-    file: Option<String>,
+    model_file: Option<String>,
     /// The outputs of the `prepare` stage, as names and paths.
-    made: Vec<(String, String)>,
+    prepared_outputs: Vec<(String, String)>,
     /// The kind of results that the evaluation writes.
-    rows: ResultsFormat,
+    results_format: ResultsFormat,
     /// Whether the current stage is being written commented out.
-    commented: bool,
+    is_commented_out: bool,
 }
 
 /// The output directory for a model that has no directory of its own.
-const OUT: &str = "out";
+const DEFAULT_MODEL_DIR: &str = "out";
 
 /// The kind of results that an evaluation script writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,11 +80,11 @@ impl<'a> PipelineComposer<'a> {
             uploads: BTreeSet::new(),
             text: String::new(),
             notes: Vec::new(),
-            model: None,
-            file: None,
-            made: Vec::new(),
-            rows: ResultsFormat::Nothing,
-            commented: false,
+            model_folder: None,
+            model_file: None,
+            prepared_outputs: Vec::new(),
+            results_format: ResultsFormat::Nothing,
+            is_commented_out: false,
         }
     }
 
@@ -105,29 +105,29 @@ impl<'a> PipelineComposer<'a> {
     }
 
     /// Writes all stages.
-    pub(super) fn all(&mut self) {
+    pub(super) fn write_stages(&mut self) {
         let repository = self.repository;
-        repository.undecided.iter().for_each(|message| self.pipeline_gap(message));
+        repository.ambiguities.iter().for_each(|message| self.add_pipeline_gap(message));
         let Some(train) = &repository.train else { return self.write_placeholder() };
 
         if let Some(prepare) = &repository.prepare {
-            self.prepare(prepare);
+            self.write_prepare(prepare);
         }
-        self.train(train);
+        self.write_train(train);
         if let Some(eval) = &repository.eval {
-            match self.model {
+            match self.model_folder {
                 Some(_) => {
-                    self.eval(eval);
-                    self.gate();
+                    self.write_eval(eval);
+                    self.write_gate();
                 }
                 None => self.write_commented_eval(eval),
             }
         }
 
-        match (&repository.serve, &self.model) {
-            (Some(serve), Some(_)) => self.serve(serve),
+        match (&repository.serve, &self.model_folder) {
+            (Some(serve), Some(_)) => self.write_serve(serve),
             (Some(serve), None) => {
-                self.pipeline_gap(&format!(
+                self.add_pipeline_gap(&format!(
                     "no stage was generated for {}: it needs the model",
                     serve.path
                 ));
@@ -135,27 +135,27 @@ impl<'a> PipelineComposer<'a> {
             (None, _) => {}
         }
 
-        for (folder, files) in &repository.scattered {
-            self.pipeline_gap(&format!(
+        for (folder, files) in &repository.partly_tracked_folders {
+            self.add_pipeline_gap(&format!(
                 "{files} files in {folder} are not used as inputs because git tracks other files there: \
                  move them to their own directory"
             ));
         }
     }
 
-    fn line(&mut self, line: &str) {
+    fn write_line(&mut self, line: &str) {
         self.text.push_str(line);
         self.text.push('\n');
     }
 
     /// Records a gap of the current stage, and writes it as a comment indented by `indent` spaces.
-    fn gap(&mut self, indent: usize, message: &str) {
+    fn add_gap(&mut self, indent: usize, message: &str) {
         let gap = PipelineGap::new(Some(self.stage), message);
         self.text.push_str(&gap.comment(indent));
         self.stage_gaps.push(gap);
     }
 
-    fn pipeline_gap(&mut self, message: &str) {
+    fn add_pipeline_gap(&mut self, message: &str) {
         self.pipeline_gaps.push(PipelineGap::new(None, message));
     }
 
@@ -163,21 +163,21 @@ impl<'a> PipelineComposer<'a> {
     fn write_code(&mut self, script: &Script, command: &str) {
         if let Some(patterns) = self.code.patterns(&BTreeSet::from([script.path.clone()]), command)
         {
-            self.line(&format!("    {}", yaml::code(&patterns)));
+            self.write_line(&format!("    {}", yaml::code(&patterns)));
         }
     }
 
     fn write_placeholder(&mut self) {
-        if self.repository.undecided.is_empty() {
-            self.pipeline_gap(
+        if self.repository.ambiguities.is_empty() {
+            self.add_pipeline_gap(
                 "no training script was found: there is no train.py, and no command or make target named \
                  `train`; put your command in the stage `todo` and declare its outputs",
             );
         }
 
         self.text.push_str(PLACEHOLDER_STAGE);
-        self.line("    # outputs: { model: { path: out, type: model } }");
-        if self.repository.notebooks {
+        self.write_line("    # outputs: { model: { path: out, type: model } }");
+        if self.repository.has_notebooks {
             self.notes.push(
                 "notebooks are ignored; convert them with `jupyter nbconvert --to script`".into(),
             );
@@ -185,17 +185,17 @@ impl<'a> PipelineComposer<'a> {
     }
 
     /// Writes a `prepare` stage for missing data that `script` generates.
-    fn prepare(&mut self, script: &Script) {
+    fn write_prepare(&mut self, script: &Script) {
         self.stage = "prepare";
-        let written_paths = self.written(script);
+        let written_paths = self.written_paths(script);
         let mut names = BTreeSet::new();
-        for missing in &self.repository.absent {
-            if written_paths.iter().any(|write| is_around(write, &missing.path)) {
+        for missing in &self.repository.missing_data {
+            if written_paths.iter().any(|write| paths_overlap(write, &missing.path)) {
                 let name = yaml::allocate_unique_name(&missing.path, &mut names);
-                self.made.push((name, missing.path.clone()));
+                self.prepared_outputs.push((name, missing.path.clone()));
             }
         }
-        if self.made.is_empty() {
+        if self.prepared_outputs.is_empty() {
             self.notes.push(format!(
                 "no stage was generated for {}: add one with outputs if it should be part of each run",
                 script.path
@@ -204,7 +204,7 @@ impl<'a> PipelineComposer<'a> {
         }
 
         let folders: BTreeSet<&str> = self
-            .made
+            .prepared_outputs
             .iter()
             .filter_map(|(_, path)| path.rsplit_once('/'))
             .map(|(folder, _)| folder)
@@ -214,40 +214,40 @@ impl<'a> PipelineComposer<'a> {
         } else {
             format!("mkdir -p {} && ", folders.into_iter().collect::<Vec<_>>().join(" "))
         };
-        let mut line = self.command(script, false);
+        let mut line = self.build_command(script, false);
         for option in script.options.iter().filter(|option| role(option, true) == OptionRole::Out) {
-            if option.told
+            if option.has_documented_value
                 && let Some(PyValue::Text(path)) = &option.default
             {
-                line.give(script, option, path);
+                line.pass_option(script, option, path);
             }
         }
         let command = format!("{mkdir_prefix}{}", line.text(script));
 
         let outputs: Vec<String> = self
-            .made
+            .prepared_outputs
             .iter()
             .map(|(name, path)| format!("{name}: {{ path: {} }}", yaml::text(path)))
             .collect();
-        self.line(
+        self.write_line(
             "  # Generates the missing data. Runs again only when its code, inputs or parameters change.",
         );
-        self.line("  prepare:");
-        self.line(&format!("    run: {}", yaml::command(&command)));
+        self.write_line("  prepare:");
+        self.write_line(&format!("    run: {}", yaml::command(&command)));
         // The stage's own outputs must not become its inputs.
-        let prepared_outputs = std::mem::take(&mut self.made);
-        self.inputs(script);
-        self.made = prepared_outputs;
+        let prepared_outputs = std::mem::take(&mut self.prepared_outputs);
+        self.write_inputs(script);
+        self.prepared_outputs = prepared_outputs;
         self.write_code(script, &command);
-        self.line(&format!("    outputs: {{ {} }}\n", outputs.join(", ")));
+        self.write_line(&format!("    outputs: {{ {} }}\n", outputs.join(", ")));
     }
 
     /// Writes the evaluation and the gate commented out, because they would fail while the model's
     /// location is unknown.
     fn write_commented_eval(&mut self, script: &Script) {
         self.stage = "eval";
-        self.line("");
-        self.gap(
+        self.write_line("");
+        self.add_gap(
             2,
             &format!(
                 "{} needs the model: declare its path under `outputs:` of `train`, check how the command \
@@ -257,32 +257,32 @@ impl<'a> PipelineComposer<'a> {
         );
 
         let block_start = self.text.len();
-        self.commented = true;
-        self.eval(script);
-        self.gate();
-        self.commented = false;
+        self.is_commented_out = true;
+        self.write_eval(script);
+        self.write_gate();
+        self.is_commented_out = false;
         let block = self.text.split_off(block_start);
-        self.text.push_str(&commented(block.trim_start_matches('\n')));
+        self.text.push_str(&comment_out(block.trim_start_matches('\n')));
     }
 }
 
 /// Returns whether the paths are equal or either contains the other.
-fn is_around(a: &str, b: &str) -> bool {
-    within(a, b) || within(b, a)
+fn paths_overlap(a: &str, b: &str) -> bool {
+    is_within(a, b) || is_within(b, a)
 }
 
 /// Returns the last component of a path.
-fn last(path: &str) -> &str {
+fn last_component(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or_default()
 }
 
 /// Guesses whether a path names a file, by a dot in its last component.
 fn is_file(path: &str) -> bool {
-    last(path).contains('.')
+    last_component(path).contains('.')
 }
 
 /// Comments out `block` so that removing `# ` restores it. Existing comments are unchanged.
-fn commented(block: &str) -> String {
+fn comment_out(block: &str) -> String {
     let comment_line = |line: &str| {
         if line.trim_start().starts_with('#') || line.is_empty() {
             format!("{line}\n")

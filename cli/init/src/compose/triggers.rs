@@ -24,8 +24,11 @@ pub(super) fn block(
         ));
     }
 
-    let required_params: Vec<_> =
-        params.iter().filter(|param| !yaml::fits(param)).map(|param| &param.name).collect();
+    let required_params: Vec<_> = params
+        .iter()
+        .filter(|param| !yaml::has_typed_default(param))
+        .map(|param| &param.name)
+        .collect();
     if !required_params.is_empty() {
         obstacles.push_str(&format!(
             "# A triggered run needs a value for {}.\n\

@@ -96,12 +96,12 @@ fn typed_scalar(value: &PyValue, kind: OptionType) -> Option<String> {
 }
 
 /// Returns whether the option has a default of its own type, which a parameter can then use.
-pub(super) fn fits(option: &ScriptOption) -> bool {
+pub(super) fn has_typed_default(option: &ScriptOption) -> bool {
     option.default.as_ref().is_some_and(|value| typed_scalar(value, option.kind).is_some())
 }
 
 /// Derives a valid name from a path's last component.
-pub(super) fn name(path: &str) -> String {
+pub(super) fn name_from_path(path: &str) -> String {
     let file_name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     identifier(file_name.split('.').next().unwrap_or_default(), "data")
 }
@@ -131,7 +131,7 @@ pub(super) fn unique(name: &str, taken_names: &mut BTreeSet<String>) -> String {
 
 /// Derives a `unique` name from a path.
 pub(super) fn allocate_unique_name(path: &str, taken_names: &mut BTreeSet<String>) -> String {
-    unique(&name(path), taken_names)
+    unique(&name_from_path(path), taken_names)
 }
 
 /// Formats a command as a YAML string: plain if possible, otherwise double-quoted.

@@ -61,13 +61,13 @@ struct LoopItems<'s, 'a> {
 impl LoopItems<'_, '_> {
     fn resolve(&mut self, value: &DvcValue) -> Result<DvcValue, String> {
         let resolved = match value {
-            DvcValue::Text(text) => match self.scope.whole(text).transpose()? {
+            DvcValue::Text(text) => match self.scope.lookup_sole_variable(text).transpose()? {
                 Some(variable) => {
                     self.keys.push(variable.key);
                     variable.value
                 }
                 None => {
-                    let parts = self.scope.parts(text, false)?;
+                    let parts = self.scope.split_template(text, false)?;
                     self.keys.extend(parts.iter().filter_map(|part| match part {
                         CommandPart::Variable(variable) => Some(variable.key.clone()),
                         CommandPart::Text(_) => None,
@@ -103,7 +103,7 @@ fn foreach_iterations(items: DvcValue) -> Result<Vec<Iteration>, String> {
             Ok(entries.into_iter().map(|(key, item)| (key, true, item)).collect())
         }
         DvcValue::List(items) => {
-            let names: Option<Vec<String>> = items.iter().map(DvcValue::printed).collect();
+            let names: Option<Vec<String>> = items.iter().map(DvcValue::scalar_or_none).collect();
             let names = names.unwrap_or_else(|| (0..items.len()).map(|i| i.to_string()).collect());
             Ok(names.into_iter().zip(items).map(|(name, item)| (name, false, item)).collect())
         }
@@ -129,7 +129,7 @@ fn matrix_iterations(axes: &DvcValue, max_stages: usize) -> Result<Option<Vec<It
         for point in &points {
             for (index, value) in values.iter().enumerate() {
                 let (mut names, mut item) = point.clone();
-                names.push(value.printed().unwrap_or_else(|| format!("{axis}{index}")));
+                names.push(value.scalar_or_none().unwrap_or_else(|| format!("{axis}{index}")));
                 item.push((axis.clone(), value.clone()));
                 extended.push((names, item));
             }

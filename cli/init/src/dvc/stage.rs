@@ -99,8 +99,10 @@ impl DvcStage {
         // DVC always runs a stage that has neither dependencies nor outputs.
         stage.always_changed = stage.dependencies.is_empty() && stage.outputs.is_empty()
             || stage.read_bool(&scope, definition.field("always_changed"), "always_changed")?;
-        stage.description =
-            definition.field("desc").scalar().and_then(|description| scope.text(&description).ok());
+        stage.description = definition
+            .field("desc")
+            .scalar()
+            .and_then(|description| scope.interpolate(&description).ok());
         Ok(stage)
     }
 
@@ -121,7 +123,7 @@ impl DvcStage {
             let is_string = !matches!(definition.field("cmd"), DvcValue::List(_));
             let lines = if is_string { text.lines().collect() } else { vec![text.trim_end()] };
             for line in lines.into_iter().filter(|line| !line.trim().is_empty()) {
-                let parts = scope.parts(line, true)?;
+                let parts = scope.split_template(line, true)?;
                 bytes += parts.iter().map(|part| part.literal().len() + 1).sum::<usize>();
                 if bytes > TEXT_BYTES_MAX {
                     return Err("`cmd` is longer than 64 KiB".into());
@@ -216,7 +218,7 @@ impl DvcStage {
         key: &str,
     ) -> Result<String, String> {
         let text = value.scalar().ok_or_else(|| format!("a value of `{key}` is not a string"))?;
-        let parts = scope.parts(&text, false)?;
+        let parts = scope.split_template(&text, false)?;
         for part in &parts {
             match part {
                 // An empty variable would give a path such as `None`.

@@ -36,7 +36,7 @@ impl CommandPart {
     pub(crate) fn literal(&self) -> String {
         match self {
             Self::Text(text) => text.clone(),
-            Self::Variable(variable) => variable.value.printed().unwrap_or_default(),
+            Self::Variable(variable) => variable.value.scalar_or_none().unwrap_or_default(),
         }
     }
 }
@@ -159,7 +159,11 @@ impl<'a> VariableScope<'a> {
     }
 
     /// Splits a template into text and variables. In a command, a map becomes flags.
-    pub(super) fn parts(&self, text: &str, is_command: bool) -> Result<Vec<CommandPart>, String> {
+    pub(super) fn split_template(
+        &self,
+        text: &str,
+        is_command: bool,
+    ) -> Result<Vec<CommandPart>, String> {
         let mut parts = Vec::new();
         let mut rest = text;
         let mut bytes = text.len();
@@ -211,7 +215,7 @@ impl<'a> VariableScope<'a> {
         let shell_word = |value: &DvcValue| match value {
             DvcValue::Bool(value) => Some(if *value { "True" } else { "False" }.to_owned()),
             DvcValue::Text(text) if text.is_empty() => Some("''".to_owned()),
-            value => Some(quote_path_for_shell(&value.printed()?).into_owned()),
+            value => Some(quote_path_for_shell(&value.scalar_or_none()?).into_owned()),
         };
         let mut push_text = |text: String| parts.push(CommandPart::Text(text));
 
@@ -243,7 +247,7 @@ impl<'a> VariableScope<'a> {
                     push_text(format!(" {}", shell_word(item).ok_or_else(nested_list_error)?));
                 }
             }
-            value if shell_word(value) == value.printed() => {
+            value if shell_word(value) == value.scalar_or_none() => {
                 push_text(format!(" --{name} "));
                 parts.push(CommandPart::Variable(variable.clone()));
             }
@@ -253,12 +257,12 @@ impl<'a> VariableScope<'a> {
     }
 
     /// Interpolates a string that is not a command.
-    pub(super) fn text(&self, text: &str) -> Result<String, String> {
-        Ok(self.parts(text, false)?.iter().map(CommandPart::literal).collect())
+    pub(super) fn interpolate(&self, text: &str) -> Result<String, String> {
+        Ok(self.split_template(text, false)?.iter().map(CommandPart::literal).collect())
     }
 
     /// Returns the value of a string that is exactly one `${…}`, which may be a list or a map.
-    pub(super) fn whole(&self, text: &str) -> Option<Result<DvcVariable, String>> {
+    pub(super) fn lookup_sole_variable(&self, text: &str) -> Option<Result<DvcVariable, String>> {
         let expression =
             text.strip_prefix("${")?.strip_suffix('}').filter(|text| !text.contains('}'))?;
         Some(self.lookup(&dotted_key(expression)))

@@ -68,9 +68,9 @@ fn python_paths_are_resolved_from_constants() {
     let text = "(ROOT / 'm.json').write_text(x)\nPath('a.txt').open('w')\nm = f(1)\n";
     let calls = calls(text);
     let written: Vec<_> =
-        calls.iter().filter_map(|call| path(call.receiver.as_ref()?, &known)).collect();
+        calls.iter().filter_map(|call| evaluate_path(call.receiver.as_ref()?, &known)).collect();
     assert_eq!(written, ["models/m.json", "a.txt"]);
-    assert_eq!(calls.last().and_then(|call| call.assigned.as_deref()), Some("m"));
+    assert_eq!(calls.last().and_then(|call| call.assigned_to.as_deref()), Some("m"));
 }
 
 #[test]

@@ -5,7 +5,7 @@ pub(super) enum PyToken {
     /// A dotted name, or a number.
     Name(String),
     Text(String),
-    Mark(char),
+    Punct(char),
 }
 
 /// Tokenizes `text`, dropping comments and whitespace.
@@ -49,7 +49,7 @@ pub(super) fn tokens(text: &str) -> Vec<PyToken> {
             }
             c if c.is_whitespace() || c == '\\' => position += 1,
             c => {
-                tokens.push(PyToken::Mark(c));
+                tokens.push(PyToken::Punct(c));
                 position += 1;
             }
         }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::data::within;
+use super::data::is_within;
 use super::files::{RepositoryFiles, folder_of};
 use super::script::read_text;
 use crate::python::{identifiers, strings};
@@ -80,10 +80,10 @@ impl CodeIndex {
 
         let is_shared = |path: &str| {
             !standalone_scripts.contains(path)
-                && !input_paths.iter().any(|outer| within(path, outer))
+                && !input_paths.iter().any(|outer| is_within(path, outer))
                 && (!is_tool_file(path) || references.has_file(path))
         };
-        let paths = files.paths().chain(files.copies.iter().map(String::as_str));
+        let paths = files.paths().chain(files.symlink_copies.iter().map(String::as_str));
         let files = paths.map(|path| (path.to_owned(), is_shared(path))).collect();
         Self { files, standalone_scripts }
     }
@@ -97,7 +97,7 @@ impl CodeIndex {
         command: &str,
     ) -> Option<Vec<String>> {
         let is_needed = |path: &str| {
-            needed_paths.iter().any(|outer| outer.is_empty() || within(path, outer))
+            needed_paths.iter().any(|outer| outer.is_empty() || is_within(path, outer))
                 || is_tool_file(path) && command.contains(file_name(path))
         };
         let excluded_scripts: Vec<&String> =
@@ -111,7 +111,7 @@ impl CodeIndex {
             // A whole directory also covers the files that are added to it later.
             let mut folders = path.match_indices('/').map(|(slash, _)| &path[..slash]);
             let covering_folder =
-                folders.find(|folder| !excluded_scripts.iter().any(|file| within(file, folder)));
+                folders.find(|folder| !excluded_scripts.iter().any(|file| is_within(file, folder)));
             let name = covering_folder.unwrap_or(path);
             if name.contains(|c: char| c.is_control() || "*?[]{}\\!:~".contains(c)) {
                 return None;

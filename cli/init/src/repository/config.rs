@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::files::{RepositoryFiles, folder_of, joined};
+use super::files::{RepositoryFiles, folder_of, join_path};
 use super::script::{Script, read_text};
 use crate::paths::is_relative;
 use crate::python::{PyValue, calls};
@@ -37,7 +37,7 @@ const NON_MODEL_WORDS: &[&str] = &[
     "every", "data",
 ];
 /// File extensions of model files.
-pub(crate) const MODEL_ENDINGS: &[&str] = &[
+pub(crate) const MODEL_EXTENSIONS: &[&str] = &[
     "pt",
     "pth",
     "ckpt",
@@ -56,7 +56,7 @@ pub(crate) const MODEL_ENDINGS: &[&str] = &[
 
 /// Reads a script's configuration: the YAML files named in its source, defaults or arguments, and
 /// Hydra's main file.
-pub(super) fn of(
+pub(super) fn read_paths(
     root: &Path,
     files: &RepositoryFiles,
     script: &Script,
@@ -103,11 +103,11 @@ fn hydra_config_file(files: &RepositoryFiles, script: &str, text: &str) -> Optio
         folder = match part {
             "" | "." => folder,
             ".." => folder_of(&folder).to_owned(),
-            part => joined(&folder, part),
+            part => join_path(&folder, part),
         };
     }
 
-    let path = joined(&folder, text_keyword("config_name")?.trim_end_matches(".yaml"));
+    let path = join_path(&folder, text_keyword("config_name")?.trim_end_matches(".yaml"));
     Some(format!("{path}.yaml")).filter(|path| files.has(path))
 }
 
@@ -127,8 +127,9 @@ fn collect_paths(text: &str, files: &RepositoryFiles, configured: &mut Configure
         let key = key.trim().trim_start_matches("- ").to_ascii_lowercase();
         let key_has = |words: &[&str]| key.split(['_', '-', '.']).any(|part| words.contains(&part));
         let is_path_key = key_has(&["dir", "path", "folder", "file"]);
-        let is_model =
-            value.rsplit_once('.').is_some_and(|(_, extension)| MODEL_ENDINGS.contains(&extension));
+        let is_model = value
+            .rsplit_once('.')
+            .is_some_and(|(_, extension)| MODEL_EXTENSIONS.contains(&extension));
         if !is_path_key && !is_model && !value.contains('/') {
             continue;
         }
@@ -150,7 +151,7 @@ mod tests {
         let text = "model: google/flan-t5\nname: x\ndata:\n  path: data/raw.csv\ntrain:\n  output_dir: 'outputs/run'  # all\n  \
                     save_every: 10\nlog_dir: logs\nmodel_path: models/net.pt\nbase_dir: ${root}/x\npretrained_model: base/a.pt\n";
         let mut found = ConfiguredPaths::default();
-        collect_paths(text, &RepositoryFiles::of(["base/a.pt"]), &mut found);
+        collect_paths(text, &RepositoryFiles::from_paths(["base/a.pt"]), &mut found);
         assert_eq!(found.written, ["outputs/run", "models/net.pt"]);
         assert!(found.paths.contains(&"data/raw.csv".to_owned()), "{found:?}");
     }
@@ -158,7 +159,7 @@ mod tests {
     #[test]
     fn hydra_config_is_resolved_relative_to_script() {
         let text = "@hydra.main(version_base=None, config_path='../conf', config_name='config')\ndef main(cfg): ...\n";
-        let files = RepositoryFiles::of(["conf/config.yaml", "src/train.py"]);
+        let files = RepositoryFiles::from_paths(["conf/config.yaml", "src/train.py"]);
         assert_eq!(
             hydra_config_file(&files, "src/train.py", text).as_deref(),
             Some("conf/config.yaml")

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::config::MODEL_ENDINGS;
+use super::config::MODEL_EXTENSIONS;
 use super::files::folder_of;
 use super::{DataPath, MissingData, Repository};
 use crate::paths::is_relative;
@@ -48,7 +48,11 @@ const FILES_MAX: usize = 16;
 const ENTRIES_MAX: usize = 200_000;
 
 /// Returns the `untracked` paths that are data and that a script refers to.
-pub(super) fn untracked(root: &Path, untracked: &[String], repository: &Repository) -> Vec<String> {
+pub(super) fn find_untracked(
+    root: &Path,
+    untracked: &[String],
+    repository: &Repository,
+) -> Vec<String> {
     untracked
         .iter()
         .map(|path| path.trim_end_matches('/'))
@@ -78,20 +82,20 @@ pub(super) fn find(
 
 /// Removes from `data` the files of directories that have too many for one input each. Returns
 /// those directories with their file counts.
-pub(super) fn scattered(data: &mut Vec<DataPath>) -> Vec<(String, usize)> {
+pub(super) fn take_partly_tracked_folders(data: &mut Vec<DataPath>) -> Vec<(String, usize)> {
     let mut file_counts: BTreeMap<String, usize> = BTreeMap::new();
-    for entry in data.iter().filter(|entry| !entry.folder) {
+    for entry in data.iter().filter(|entry| !entry.is_folder) {
         *file_counts.entry(folder_of(&entry.path).to_owned()).or_default() += 1;
     }
     file_counts.retain(|_, count| *count > FILES_MAX);
-    data.retain(|entry| entry.folder || !file_counts.contains_key(folder_of(&entry.path)));
+    data.retain(|entry| entry.is_folder || !file_counts.contains_key(folder_of(&entry.path)));
     file_counts.into_iter().collect()
 }
 
 fn inspect_data_path(root: &Path, path: String, repository: &Repository) -> Option<DataPath> {
     let name = path.rsplit('/').next().unwrap_or_default();
     let writes_here =
-        |script: &super::Script| script.writes.iter().any(|write| within(write, &path));
+        |script: &super::Script| script.writes.iter().any(|write| is_within(write, &path));
     let is_output = [&repository.train, &repository.eval, &repository.serve]
         .into_iter()
         .flatten()
@@ -128,21 +132,21 @@ fn inspect_data_path(root: &Path, path: String, repository: &Repository) -> Opti
     (bytes > 0 && looks_like_data && is_intended).then_some(DataPath {
         path,
         bytes,
-        folder: metadata.is_dir(),
-        link,
+        is_folder: metadata.is_dir(),
+        link_target: link,
     })
 }
 
 /// Finds data that the scripts read but that does not exist, from their option defaults and the
 /// paths they open.
-pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<MissingData> {
+pub(super) fn find_missing(root: &Path, repository: &Repository) -> Vec<MissingData> {
     let mut missing: Vec<MissingData> = Vec::new();
     let is_written = |path: &str| {
         let scripts =
             [&repository.train, &repository.eval, &repository.serve].into_iter().flatten();
         scripts
-            .flat_map(|script| script.writes.iter().chain(&script.lent))
-            .any(|write| within(path, write) || within(write, path))
+            .flat_map(|script| script.writes.iter().chain(&script.indirect_writes))
+            .any(|write| is_within(path, write) || is_within(write, path))
     };
 
     for script in [&repository.train, &repository.eval].into_iter().flatten() {
@@ -157,7 +161,7 @@ pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<MissingData> {
             let is_data = is_path || path.contains('/') || has_data_extension(Path::new(path));
             let is_model_file = path
                 .rsplit_once('.')
-                .is_some_and(|(_, extension)| MODEL_ENDINGS.contains(&extension));
+                .is_some_and(|(_, extension)| MODEL_EXTENSIONS.contains(&extension));
             if is_relative(path)
                 && is_data
                 && (!is_model_file || is_in_data_dir(path))
@@ -173,7 +177,7 @@ pub(super) fn absent(root: &Path, repository: &Repository) -> Vec<MissingData> {
 }
 
 /// Returns whether `path` is `folder` or is inside it.
-pub(crate) fn within(path: &str, folder: &str) -> bool {
+pub(crate) fn is_within(path: &str, folder: &str) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 

@@ -12,7 +12,7 @@ pub(crate) struct Environment {
     /// Repository directories on the stages' module search path. `""` is the root.
     sources: Vec<String>,
     /// Whether the dependencies include a GPU library.
-    pub(crate) gpu: bool,
+    pub(crate) uses_gpu: bool,
     /// How to convert a dependency file that is not supported.
     pub(crate) note: Option<String>,
 }
@@ -59,7 +59,7 @@ impl Environment {
             return Self {
                 file: Some((*requirements_file).into()),
                 sources,
-                gpu: has_gpu_package(&text),
+                uses_gpu: has_gpu_package(&text),
                 note: None,
             };
         }
@@ -69,7 +69,7 @@ impl Environment {
             // Without a source directory, commands set `PYTHONPATH` themselves where they need it.
             return Self {
                 file: Some(lock.into()),
-                gpu: has_gpu_package(&pyproject),
+                uses_gpu: has_gpu_package(&pyproject),
                 ..Self::default()
             };
         }
@@ -79,7 +79,7 @@ impl Environment {
         {
             return Self {
                 file: Some(conda.into()),
-                gpu: has_gpu_package(&read_file(conda)),
+                uses_gpu: has_gpu_package(&read_file(conda)),
                 ..Self::default()
             };
         }
@@ -89,7 +89,7 @@ impl Environment {
             return Self {
                 file,
                 sources: vec![source_dir.into()],
-                gpu: has_gpu_package(&pyproject),
+                uses_gpu: has_gpu_package(&pyproject),
                 note: None,
             };
         }
@@ -106,7 +106,7 @@ impl Environment {
             return Self::default();
         };
         let note = Some(format!("the dependencies in {name} cannot be installed from it: {note}"));
-        Self { gpu: has_gpu_package(&read_file(name)), note, ..Self::default() }
+        Self { uses_gpu: has_gpu_package(&read_file(name)), note, ..Self::default() }
     }
 
     /// Returns the interpreter's name. An environment has `python`, but a host may have only
@@ -115,7 +115,7 @@ impl Environment {
         if self.file.is_some() { "python" } else { "python3" }
     }
 
-    pub(super) fn finds(&self, source: &str) -> bool {
+    pub(super) fn is_on_module_path(&self, source: &str) -> bool {
         self.sources.iter().any(|source_dir| source_dir == source)
     }
 
@@ -172,9 +172,13 @@ mod tests {
         let project = ("pyproject.toml", "[project]\nname='x'\ndependencies = [\"torch>=2\"]\n");
         let both = read(&[project, ("requirements.txt", "-e .\n"), ("src/x/a.py", "")]);
         assert_eq!(both.file.as_deref(), Some("requirements.txt"));
-        assert!(both.finds("src") && !both.gpu);
+        assert!(both.is_on_module_path("src") && !both.uses_gpu);
         let alone = read(&[project]);
-        assert!(alone.file.as_deref() == Some("pyproject.toml") && alone.gpu && alone.finds(""));
+        assert!(
+            alone.file.as_deref() == Some("pyproject.toml")
+                && alone.uses_gpu
+                && alone.is_on_module_path("")
+        );
         let tools = read(&[("pyproject.toml", "[tool.ruff]\n")]);
         assert!(tools.file.is_none() && tools.note.is_none());
         let poetry = read(&[("pyproject.toml", "[tool.poetry]\nname='x'\n")]);
@@ -184,6 +188,6 @@ mod tests {
         for file in ["poetry.lock", "uv.lock", "environment.yml", "environment.yaml"] {
             assert_eq!(read(&[project, (file, "")]).file.as_deref(), Some(file));
         }
-        assert!(read(&[("environment.yml", "dependencies:\n  - pytorch=2.*\n")]).gpu);
+        assert!(read(&[("environment.yml", "dependencies:\n  - pytorch=2.*\n")]).uses_gpu);
     }
 }

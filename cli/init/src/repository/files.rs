@@ -10,9 +10,9 @@ use runyard_blobs::files::{ScanLimits, scan_code};
 pub(crate) struct RepositoryFiles {
     paths: BTreeSet<String>,
     /// Symlinks that the code snapshot skips.
-    pub(crate) links: Vec<String>,
+    pub(crate) skipped_links: Vec<String>,
     /// The files that the code snapshot has in place of symlinks. They are not among `paths`.
-    pub(super) copies: Vec<String>,
+    pub(super) symlink_copies: Vec<String>,
 }
 
 /// Directories that may contain the repository's top-level modules.
@@ -22,16 +22,16 @@ impl RepositoryFiles {
     /// Lists the files under `root`. The result is empty if the directory cannot be read.
     pub(crate) fn read(root: &Path) -> Self {
         let Ok(listing) = scan_code(root, ScanLimits::default()) else { return Self::default() };
-        let skipped = listing.skipped.iter().filter(|skipped| skipped.why.contains("link"));
+        let skipped = listing.skipped.iter().filter(|skipped| skipped.reason.contains("link"));
         Self {
-            links: skipped.map(|skipped| skipped.path.clone()).collect(),
-            copies: listing.copies.iter().map(|copy| copy.at.to_string()).collect(),
+            skipped_links: skipped.map(|skipped| skipped.path.clone()).collect(),
+            symlink_copies: listing.copies.iter().map(|copy| copy.path.to_string()).collect(),
             paths: listing.files.iter().map(|file| file.path.to_string()).collect(),
         }
     }
 
     #[cfg(test)]
-    pub(crate) fn of<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
+    pub(crate) fn from_paths<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
         Self { paths: paths.into_iter().map(str::to_owned).collect(), ..Self::default() }
     }
 
@@ -51,7 +51,7 @@ impl RepositoryFiles {
     }
 
     /// Returns the Python files, shallowest first.
-    pub(crate) fn python(&self) -> Vec<&str> {
+    pub(crate) fn python_files(&self) -> Vec<&str> {
         let mut python_files: Vec<&str> =
             self.paths.iter().filter(|path| path.ends_with(".py")).map(String::as_str).collect();
         python_files.sort_by_key(|path| path.matches('/').count());
@@ -63,17 +63,17 @@ impl RepositoryFiles {
     }
 
     /// Resolves a script path as written in a command.
-    pub(crate) fn script(&self, path: &str) -> Option<String> {
+    pub(crate) fn resolve_script(&self, path: &str) -> Option<String> {
         let path = path.trim_start_matches("./");
         (path.ends_with(".py") && self.has(path)).then(|| path.to_owned())
     }
 
     /// Returns the file that defines a dotted module name such as `a.b.c`.
-    pub(crate) fn module(&self, module: &str) -> Option<String> {
+    pub(crate) fn resolve_module(&self, module: &str) -> Option<String> {
         let path = module.trim().replace('.', "/");
         let candidates = SOURCE_DIRS.iter().flat_map(|source| {
             [".py", "/__main__.py", "/__init__.py"]
-                .map(|suffix| joined(source, &format!("{path}{suffix}")))
+                .map(|suffix| join_path(source, &format!("{path}{suffix}")))
         });
         candidates.into_iter().find(|path| self.has(path))
     }
@@ -85,14 +85,14 @@ impl RepositoryFiles {
         let mut candidates = vec![folder.to_owned()];
         candidates.extend(SOURCE_DIRS.map(str::to_owned));
         candidates.into_iter().find(|source| {
-            let path = joined(source, module);
+            let path = join_path(source, module);
             self.has(&format!("{path}.py")) || self.has_folder(&path)
         })
     }
 }
 
 /// Joins `path` to `folder`, which is empty for the repository root.
-pub(crate) fn joined(folder: &str, path: &str) -> String {
+pub(crate) fn join_path(folder: &str, path: &str) -> String {
     if folder.is_empty() { path.to_owned() } else { format!("{folder}/{path}") }
 }
 

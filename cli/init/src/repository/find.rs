@@ -145,7 +145,7 @@ impl<'a> ScriptFinder<'a> {
 
     fn find_script_by_name(&self, purpose: ScriptPurpose) -> Result<Option<Script>, String> {
         let mut candidates: Vec<(usize, usize, &str)> = Vec::new();
-        for path in self.files.python().into_iter().filter(|path| !is_auxiliary_file(path)) {
+        for path in self.files.python_files().into_iter().filter(|path| !is_auxiliary_file(path)) {
             let stem = stem(path);
             let exact_rank = purpose.names().iter().position(|name| *name == stem);
             // Also match names like `train_resnet.py` and `01-train.py`, except for `Prepare`,
@@ -206,7 +206,7 @@ impl<'a> ScriptFinder<'a> {
         let launch = launch(path, text, self.files, self.environment);
         let calls = calls(text);
         let variable_of_class =
-            |name: &str| calls.iter().find(|call| call.method() == name)?.assigned.as_deref();
+            |name: &str| calls.iter().find(|call| call.method() == name)?.assigned_to.as_deref();
         let import_path = |variable: &str| format!("{}:{variable}", launch.module);
 
         let server = match (
@@ -227,7 +227,7 @@ impl<'a> ScriptFinder<'a> {
     fn find_script_by_subcommand(&self, purpose: ScriptPurpose) -> Option<Script> {
         let files = self
             .files
-            .python()
+            .python_files()
             .into_iter()
             .filter(|path| !is_auxiliary_file(path))
             .take(SCRIPTS_READ_MAX);
@@ -249,7 +249,7 @@ impl<'a> ScriptFinder<'a> {
     }
 
     fn find_main_script(&self) -> Option<Script> {
-        let files = self.files.python().into_iter().filter(|path| !is_auxiliary_file(path));
+        let files = self.files.python_files().into_iter().filter(|path| !is_auxiliary_file(path));
         files.filter(|path| MAIN_SCRIPT_NAMES.contains(&stem(path))).find_map(|path| {
             let text = read_text(self.root, path)?;
             let launch = self.launch(path, &text, None)?;

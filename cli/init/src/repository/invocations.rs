@@ -68,7 +68,7 @@ fn parse_pyproject_scripts(text: &str, files: &RepositoryFiles) -> Vec<Documente
 
     let invocations = scripts.into_iter().flatten().filter_map(|(name, value)| {
         let (module, function) = value.as_str()?.split_once(':')?;
-        let script = files.module(module)?;
+        let script = files.resolve_module(module)?;
         let function = Some(function.trim().to_owned());
         Some(DocumentedCommand { script, function, arguments: Vec::new(), name: name.clone() })
     });
@@ -102,8 +102,8 @@ fn parse_python_command(
     let mut rest =
         words[interpreter_index + 1..].iter().map(String::as_str).skip_while(|word| *word == "-u");
     let script = match rest.next()? {
-        "-m" => files.module(rest.next()?)?,
-        file => files.script(file)?,
+        "-m" => files.resolve_module(rest.next()?)?,
+        file => files.resolve_script(file)?,
     };
 
     let is_argument = |word: &&str| {
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     fn files() -> RepositoryFiles {
-        RepositoryFiles::of([
+        RepositoryFiles::from_paths([
             "train.py",
             "src/churn/__init__.py",
             "src/churn/train.py",

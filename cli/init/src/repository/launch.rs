@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::environment::Environment;
-use super::files::{RepositoryFiles, folder_of, joined};
+use super::files::{RepositoryFiles, folder_of, join_path};
 
 /// The parts of a command such as `PYTHONPATH=src python -m churn.train`.
 pub(super) struct ScriptLaunch {
@@ -40,7 +40,7 @@ pub(super) fn launch(
 
     // A module inside a package must run with `-m`, or relative imports such as `from .x import y`
     // fail.
-    let in_package = !folder.is_empty() && files.has(&joined(folder, "__init__.py"));
+    let in_package = !folder.is_empty() && files.has(&join_path(folder, "__init__.py"));
     let is_module = in_package || text.contains("\nfrom .");
     let (source, script, module) = if is_module {
         let source = package_source(folder, files);
@@ -61,7 +61,7 @@ pub(super) fn launch(
     // `-m` already searches the working directory.
     let is_on_path = match &source {
         None => true,
-        Some(source) => source.is_empty() && is_module || environment.finds(source),
+        Some(source) => source.is_empty() && is_module || environment.is_on_module_path(source),
     };
     let python = match source {
         Some(source) if !is_on_path => {
@@ -87,7 +87,7 @@ pub(crate) fn quote_path_for_shell(path: &str) -> Cow<'_, str> {
 /// Returns the directory that contains the outermost package around `folder`.
 fn package_source<'f>(folder: &'f str, files: &RepositoryFiles) -> &'f str {
     let mut source = folder;
-    while !source.is_empty() && files.has(&joined(source, "__init__.py")) {
+    while !source.is_empty() && files.has(&join_path(source, "__init__.py")) {
         source = folder_of(source);
     }
 
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn launch_command_matches_repository_layout() {
-        let files = RepositoryFiles::of([
+        let files = RepositoryFiles::from_paths([
             "train.py",
             "src/churn/__init__.py",
             "src/churn/train.py",

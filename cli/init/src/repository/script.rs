@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::config;
-use super::data::within;
-use super::files::{RepositoryFiles, folder_of, joined};
+use super::data::is_within;
+use super::files::{RepositoryFiles, folder_of, join_path};
 use super::find::ScriptFinder;
-use crate::argv::arguments;
+use crate::argv::positional_options;
 use crate::options::{OptionType, ScriptOption};
 use crate::paths::is_relative;
-use crate::python::{PyCall, PyValue, calls, constants, path, strings};
+use crate::python::{PyCall, PyValue, calls, constants, evaluate_path, strings};
 use crate::role::is_output_option_name;
 use crate::saving::trainer_output_dir;
-use crate::subcommands::{ScriptSubcommand, body, top_level_options};
+use crate::subcommands::{ScriptSubcommand, function_source, top_level_options};
 
 /// The result of analysing a script.
 #[derive(Debug, Clone, Default)]
@@ -21,7 +21,7 @@ pub(crate) struct Script {
     /// The script's path, relative to the repository.
     pub(crate) path: String,
     /// The command that starts the script, without options: `python -m churn.train`.
-    pub(crate) launch: String,
+    pub(crate) launch_command: String,
     pub(crate) options: Vec<ScriptOption>,
     /// String literals, which are searched for paths.
     pub(crate) literals: BTreeSet<String>,
@@ -29,7 +29,7 @@ pub(crate) struct Script {
     pub(crate) writes: Vec<String>,
     /// Relative paths written indirectly: by imported repository modules, or as named in the
     /// script's configuration.
-    pub(crate) lent: Vec<String>,
+    pub(crate) indirect_writes: Vec<String>,
     /// Paths that the script is known to read.
     pub(crate) reads: Vec<String>,
     pub(crate) text: String,
@@ -62,9 +62,10 @@ impl Script {
         documented_args: &[String],
         is_example: bool,
     ) -> Self {
-        let command_source =
-            command.as_ref().map_or(text.as_str(), |command| body(&text, &command.function));
-        let modules = modules(finder.root, finder.files, path, &text);
+        let command_source = command
+            .as_ref()
+            .map_or(text.as_str(), |command| function_source(&text, &command.function));
+        let modules = imported_module_sources(finder.root, finder.files, path, &text);
         let mut path_constants = constants(&text);
         for module in &modules {
             for (name, value) in constants(module) {
@@ -77,7 +78,7 @@ impl Script {
             None => top_level_options(&text),
         };
         if options.is_empty() && command.is_none() {
-            options = arguments(&text);
+            options = positional_options(&text);
         }
 
         let declared = options.clone();
@@ -98,31 +99,32 @@ impl Script {
         let indirect_writes = output_arguments.map(|pair| pair[1].clone()).collect();
         let mut script = Self {
             path: path.to_owned(),
-            launch: [vec![launch], passthrough_args].concat().join(" "),
+            launch_command: [vec![launch], passthrough_args].concat().join(" "),
             literals: strings(&text).into_iter().collect(),
-            writes: writes(command_source, &path_constants),
-            reads: reads(command_source, &path_constants),
-            lent: indirect_writes,
+            writes: paths_written(command_source, &path_constants),
+            reads: paths_read(command_source, &path_constants),
+            indirect_writes,
             text: command_source.to_owned(),
             options,
         };
 
         // Values from a documented invocation do not appear in the script's source, so add them.
         script.literals.extend(script.options.iter().filter_map(|option| match &option.default {
-            Some(PyValue::Text(text)) if option.told => Some(text.clone()),
+            Some(PyValue::Text(text)) if option.has_documented_value => Some(text.clone()),
             _ => None,
         }));
         for module in &modules {
             script.literals.extend(strings(module));
-            script.lent.extend(writes(module, &path_constants));
-            script.reads.extend(reads(module, &path_constants));
+            script.indirect_writes.extend(paths_written(module, &path_constants));
+            script.reads.extend(paths_read(module, &path_constants));
         }
         // A path that is joined from several literals counts as mentioned too.
         script.literals.extend(script.reads.iter().cloned());
-        script.lent.extend(trainer_output_dir(command_source));
+        script.indirect_writes.extend(trainer_output_dir(command_source));
 
-        let configured = config::of(finder.root, finder.files, &script, &text, documented_args);
-        script.lent.extend(configured.written);
+        let configured =
+            config::read_paths(finder.root, finder.files, &script, &text, documented_args);
+        script.indirect_writes.extend(configured.written);
         script.literals.extend(configured.paths);
         script
     }
@@ -131,7 +133,7 @@ impl Script {
     pub(crate) fn mentions(&self, path: &str) -> bool {
         self.literals
             .iter()
-            .any(|text| within(text.trim_start_matches("./").trim_end_matches('/'), path))
+            .any(|text| is_within(text.trim_start_matches("./").trim_end_matches('/'), path))
     }
 
     /// Returns whether the script refers to the data at `path`, directly or through its partly
@@ -142,7 +144,7 @@ impl Script {
     }
 
     /// Returns whether the script's source contains `word`.
-    pub(crate) fn has(&self, word: &str) -> bool {
+    pub(crate) fn contains(&self, word: &str) -> bool {
         self.text.contains(word)
     }
 }
@@ -175,7 +177,7 @@ fn apply_arguments(options: &mut [ScriptOption], documented_args: &[String]) -> 
                     .split_once('=')
                     .map_or((word.as_str(), None), |(flag, value)| (flag, Some(value)));
                 let index = options.iter().position(|option| option.flag == flag);
-                let is_switch = index.is_some_and(|index| options[index].switch);
+                let is_switch = index.is_some_and(|index| options[index].is_switch);
                 let next = || words.next_if(|next| !next.starts_with('-')).map(String::as_str);
                 (index, if is_switch { None } else { value.or_else(next) })
             }
@@ -194,7 +196,7 @@ fn apply_arguments(options: &mut [ScriptOption], documented_args: &[String]) -> 
             {
                 option.default = Some(literal);
                 option.required = false;
-                option.told = true;
+                option.has_documented_value = true;
             }
         }
     }
@@ -202,7 +204,12 @@ fn apply_arguments(options: &mut [ScriptOption], documented_args: &[String]) -> 
 }
 
 /// Returns the source of the repository modules that a script imports, transitively.
-fn modules(root: &Path, files: &RepositoryFiles, path: &str, text: &str) -> Vec<String> {
+fn imported_module_sources(
+    root: &Path,
+    files: &RepositoryFiles,
+    path: &str,
+    text: &str,
+) -> Vec<String> {
     let mut seen: BTreeSet<String> = BTreeSet::from([path.to_owned()]);
     let mut texts: Vec<String> = Vec::new();
     let mut pending = resolve_imported_files(files, folder_of(path), text);
@@ -244,7 +251,8 @@ fn resolve_imported_files(files: &RepositoryFiles, folder: &str, text: &str) -> 
                 .filter(|part| !part.is_empty())
                 .collect::<Vec<_>>()
                 .join("/");
-            let candidates = [base, "", "src"].map(|source| joined(source, &format!("{path}.py")));
+            let candidates =
+                [base, "", "src"].map(|source| join_path(source, &format!("{path}.py")));
             imported_files.extend(candidates.into_iter().find(|path| files.has(path)));
         }
     }
@@ -252,7 +260,7 @@ fn resolve_imported_files(files: &RepositoryFiles, folder: &str, text: &str) -> 
 }
 
 /// Returns the paths passed to calls that read a file.
-fn reads(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<String> {
+fn paths_read(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<String> {
     let calls = calls(text);
     let paths = calls.iter().filter_map(|call| {
         let is_read = match call.method() {
@@ -265,17 +273,17 @@ fn reads(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<String> {
             | "load_model"
             | "from_pretrained"
             | "load_from_checkpoint" => true,
-            "read_text" | "read_bytes" => return receiver(call, path_constants),
+            "read_text" | "read_bytes" => return receiver_path(call, path_constants),
             method => method.starts_with("read_"),
         };
-        let first = call.positional.first().and_then(|first| path(first, path_constants));
-        is_read.then(|| first.or_else(|| receiver(call, path_constants))).flatten()
+        let first = call.positional.first().and_then(|first| evaluate_path(first, path_constants));
+        is_read.then(|| first.or_else(|| receiver_path(call, path_constants))).flatten()
     });
     paths.collect()
 }
 
 /// Returns the relative paths passed to calls that write a file.
-fn writes(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<String> {
+fn paths_written(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<String> {
     let mut paths = Vec::new();
     for call in calls(text) {
         let second = || call.positional.get(1);
@@ -293,11 +301,11 @@ fn writes(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<String> 
         };
 
         let written = match call.method() {
-            "write_text" | "write_bytes" => receiver(&call, path_constants),
+            "write_text" | "write_bytes" => receiver_path(&call, path_constants),
             "open" if opens_to_write(&call) && call.receiver.is_some() => {
-                receiver(&call, path_constants)
+                receiver_path(&call, path_constants)
             }
-            _ => argument.and_then(|argument| path(argument, path_constants)),
+            _ => argument.and_then(|argument| evaluate_path(argument, path_constants)),
         };
         if let Some(path) = written
             && is_relative(&path)
@@ -310,10 +318,10 @@ fn writes(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<String> 
 }
 
 /// Returns the path that a method is called on, as in `Path("x").open()` or `OUT.write_text(…)`.
-fn receiver(call: &PyCall, path_constants: &BTreeMap<String, String>) -> Option<String> {
+fn receiver_path(call: &PyCall, path_constants: &BTreeMap<String, String>) -> Option<String> {
     let variable =
         call.name.rsplit_once('.').and_then(|(variable, _)| path_constants.get(variable).cloned());
-    variable.or_else(|| path(call.receiver.as_ref()?, path_constants))
+    variable.or_else(|| evaluate_path(call.receiver.as_ref()?, path_constants))
 }
 
 /// Returns whether an `open` call has a write mode. The mode is the second argument, or the first
@@ -347,7 +355,7 @@ pd.read_csv(Path("data") / "x.csv")
 "#;
         let known = constants(text);
         assert_eq!(
-            writes(text, &known),
+            paths_written(text, &known),
             [
                 "models/m.joblib",
                 "net.pt",
@@ -358,7 +366,7 @@ pd.read_csv(Path("data") / "x.csv")
                 "log.txt"
             ]
         );
-        assert_eq!(reads(text, &known), ["data/train.csv", "data/x.csv"]);
+        assert_eq!(paths_read(text, &known), ["data/train.csv", "data/x.csv"]);
     }
 
     #[test]
@@ -376,8 +384,11 @@ pd.read_csv(Path("data") / "x.csv")
         let mut options = top_level_options(text);
         let given = ["--fast", "in.csv", "--config=c.yaml", "--n", "$(N)"].map(str::to_owned);
         assert!(apply_arguments(&mut options, &given).is_empty());
-        let told: Vec<_> =
-            options.iter().filter(|o| o.told).map(|o| (o.name.as_str(), o.required)).collect();
+        let told: Vec<_> = options
+            .iter()
+            .filter(|o| o.has_documented_value)
+            .map(|o| (o.name.as_str(), o.required))
+            .collect();
         assert_eq!(told, [("data", false), ("config", false)]);
         assert_eq!(apply_arguments(&mut [], &["model=resnet".to_owned()]), ["model=resnet"]);
     }

@@ -9,7 +9,7 @@ use runyard_proto::v1;
 
 use super::user::explicit_project_flag;
 use crate::commands::list::{IndexedList, ListItem};
-use crate::commands::runs::logs::past;
+use crate::commands::runs::logs::parse_past_time;
 
 /// Arguments of `runyard audit`.
 #[derive(Debug, clap::Args)]
@@ -71,9 +71,10 @@ fn canonical_address(address: IpAddr) -> String {
 /// Runs `runyard audit`. Each coordinator keeps its own audit log, so the coordinator that receives
 /// the request also collects the others' entries.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let now_ms = env.printer.look().now_ms;
-    let parse_time =
-        |flag, text: Option<String>| text.map_or(Ok(0), |text| past(flag, &text, now_ms));
+    let now_ms = env.printer.render_options().now_ms;
+    let parse_time = |flag, text: Option<String>| {
+        text.map_or(Ok(0), |text| parse_past_time(flag, &text, now_ms))
+    };
     let result = args.result.map_or("", |result| match result {
         OutcomeFilter::Ok => "ok",
         OutcomeFilter::Refused => "refused",
@@ -95,7 +96,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         group: true,
     };
 
-    let client = env.reader().await?;
+    let client = env.read_only_client().await?;
     let read = client.read(|client| {
         let (mut fleet, request) = (client.fleet(), request.clone());
         async move { fleet.audit(request).await }
@@ -104,7 +105,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     // Stream structured output entry by entry, since there may be gigabytes. A table needs all its
     // rows before it can be rendered.
-    let mut items = env.printer.items();
+    let mut items = env.printer.streaming_list();
     let mut rows = Vec::new();
     while let Some(entry) = stream.message().await? {
         if entry.missing {
@@ -113,15 +114,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 entry.peer,
                 plain(&entry.message)
             ));
-        } else if items.wanted() {
-            env.printer.data(items.item(&json_of("AuditEntry", &entry)?)?.as_bytes())?;
+        } else if items.is_structured() {
+            env.printer.write_stdout(items.item(&json_of("AuditEntry", &entry)?)?.as_bytes())?;
         } else {
             rows.push(entry);
         }
     }
 
-    if items.wanted() {
-        env.printer.data(items.end().as_bytes())?;
+    if items.is_structured() {
+        env.printer.write_stdout(items.end().as_bytes())?;
     } else {
         env.printer.show(&IndexedList { index: 0, items: rows })?;
     }
@@ -137,7 +138,7 @@ impl ListItem for v1::AuditEntry {
 
     fn table(items: &[Self], options: &RenderOptions) -> Table {
         let columns = [
-            Column::whole("TIME"),
+            Column::untruncated("TIME"),
             Column::new("USER"),
             Column::new("FROM"),
             Column::new("CALL"),

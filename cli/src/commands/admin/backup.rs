@@ -124,29 +124,29 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             ls::schedule(ScheduleBackupsRequest { every_ms, keep, off }, env).await?;
         }
         BackupCommand::Inspect { file } => {
-            let summary = runyard_server::inspect(&file).map_err(explain)?;
+            let summary = runyard_server::inspect(&file).map_err(backup_error)?;
             let size = runyard_server::backup_size(&file).unwrap_or(0);
             show(&summary, json!({ "file": file, "bytes": size }), env)?;
         }
         BackupCommand::Verify { file, key, blobs } => {
             let verified = runyard_server::verify(&file, key.as_deref(), blobs.as_deref());
-            return show_verification(&verified.map_err(explain)?, env);
+            return show_verification(&verified.map_err(backup_error)?, env);
         }
         BackupCommand::Restore { file, dir, key, external_ca, new_authority } => {
             let dir = dir.resolve()?;
-            let external_ca = external_ca.authority();
+            let external_ca = external_ca.into_external_ca();
             let authority = match key.as_deref() {
-                Some(key) if !new_authority && external_ca.is_none() => RestoreCa::Sealed(key),
-                key => RestoreCa::New { key, given: external_ca.as_ref() },
+                Some(key) if !new_authority && external_ca.is_none() => RestoreCa::Original(key),
+                key => RestoreCa::New { key, external: external_ca.as_ref() },
             };
-            let keeps_ca = matches!(authority, RestoreCa::Sealed(_));
+            let keeps_ca = matches!(authority, RestoreCa::Original(_));
             let has_key = key.is_some();
-            let restored = runyard_server::restore(&file, &dir, authority).map_err(explain)?;
-            let (cluster, summary) = (&restored.made, &restored.summary);
+            let restored = runyard_server::restore(&file, &dir, authority).map_err(backup_error)?;
+            let (cluster, summary) = (&restored.init, &restored.summary);
             let dir_display = dir.display();
 
             let value = json!({
-                "group": cluster.group,
+                "group": cluster.cluster_id,
                 "generation": restored.generation,
                 "pin": cluster.pin,
                 "admin_token_file": cluster.admin_file,
@@ -154,19 +154,19 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 "ca_pem": cluster.ca_pem,
                 "from": summary,
             });
-            env.printer.answer(&value)?;
+            env.printer.show_if_structured(&value)?;
             let as_of = time(summary.saved_ms.saturating_sub(summary.age_ms));
             if !env.printer.is_structured_format() {
                 let text = format!(
                     "cluster      {}\ngeneration   {}\nas of        {}\ndirectory    {dir_display}\npin          \
                      {}\nadmin token  {} (mode 0600; keep it safe)\n",
-                    cluster.group,
+                    cluster.cluster_id,
                     restored.generation,
                     as_of,
                     cluster.pin,
                     cluster.admin_file.display()
                 );
-                env.printer.data(text.as_bytes())?;
+                env.printer.write_stdout(text.as_bytes())?;
             }
 
             env.printer.warn(&reverted_changes_warning(&as_of));
@@ -176,15 +176,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
             let store = &summary.store;
             match &restored.blobs {
-                Some(blobs) => {
-                    env.printer.next(&format!("runyard server --dir {dir_display} --blobs {blobs}"))
-                }
+                Some(blobs) => env.printer.suggest_command(&format!(
+                    "runyard server --dir {dir_display} --blobs {blobs}"
+                )),
                 None => {
                     env.printer.note(&format!(
                         "backups do not include blobs: restore {} to {dir_display}/blobs first",
                         store.dir
                     ));
-                    env.printer.next(&format!("runyard server --dir {dir_display}"));
+                    env.printer.suggest_command(&format!("runyard server --dir {dir_display}"));
                 }
             }
         }
@@ -244,9 +244,9 @@ fn show(summary: &BackupSummary, extra_fields: Value, env: &CommandContext) -> R
         if let (Some(fields), Value::Object(extra_fields)) = (value.as_object_mut(), extra_fields) {
             fields.extend(extra_fields);
         }
-        return env.printer.answer(&value);
+        return env.printer.show_if_structured(&value);
     }
-    env.printer.data(summary_text(summary).as_bytes())
+    env.printer.write_stdout(summary_text(summary).as_bytes())
 }
 
 fn summary_text(summary: &BackupSummary) -> String {
@@ -285,9 +285,9 @@ fn summary_text(summary: &BackupSummary) -> String {
 fn show_verification(verified: &VerifiedBackup, env: &CommandContext) -> Result<ExitOutcome> {
     let missing = verified.blobs.as_ref().map_or(0, |blobs| blobs.missing);
     if env.printer.is_structured_format() {
-        env.printer.answer(&json!(verified))?;
+        env.printer.show_if_structured(&json!(verified))?;
     } else {
-        env.printer.data(summary_text(&verified.summary).as_bytes())?;
+        env.printer.write_stdout(summary_text(&verified.summary).as_bytes())?;
 
         let key_note = if verified.opened {
             "it has not been tampered with, and the sealing key decrypts it"
@@ -317,7 +317,7 @@ fn show_verification(verified: &VerifiedBackup, env: &CommandContext) -> Result<
 }
 
 /// Converts a backup, restore or recovery error into a CLI error, with a hint on what to do.
-pub(super) fn explain(error: BackupError) -> CliError {
+pub(super) fn backup_error(error: BackupError) -> CliError {
     let (kind, help) = match &error {
         BackupError::Init(InitError::Exists { .. }) => (
             CliErrorKind::Conflict,
@@ -326,19 +326,19 @@ pub(super) fn explain(error: BackupError) -> CliError {
         BackupError::Init(InitError::Missing { .. }) => {
             (CliErrorKind::NotFound, "use --dir to specify the coordinator's directory".into())
         }
-        BackupError::Damaged { .. } | BackupError::State { .. } | BackupError::Changed { .. } => {
+        BackupError::Damaged { .. } | BackupError::State { .. } | BackupError::Tampered { .. } => {
             (CliErrorKind::Failed, "nothing was changed; use an older backup".into())
         }
-        BackupError::OtherKey { .. } | BackupError::NoKey { .. } | BackupError::Key { .. } => (
+        BackupError::WrongKey { .. } | BackupError::NoKey { .. } | BackupError::Key { .. } => (
             CliErrorKind::Auth,
             "the key is the file sealing.key in the directory of any of that cluster's coordinators"
                 .into(),
         ),
-        BackupError::OtherUser { owner, .. } => {
+        BackupError::WrongUser { owner, .. } => {
             let args: Vec<String> = std::env::args().skip(1).collect();
             (CliErrorKind::Conflict, format!("sudo -u '{owner}' runyard {}", args.join(" ")))
         }
-        BackupError::Alone { dir } => {
+        BackupError::SoleMember { dir } => {
             (CliErrorKind::Conflict, format!("runyard server --dir {}", dir.display()))
         }
         BackupError::Directory { .. } => {

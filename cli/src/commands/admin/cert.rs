@@ -4,7 +4,7 @@ mod rotate_ca;
 
 use std::time::{Duration, Instant};
 
-use runyard_client::{Client, CommandContext, authorities, retry};
+use runyard_client::{Client, CommandContext, retry, updated_authorities};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
 use runyard_proto::v1;
@@ -55,20 +55,20 @@ struct RotateArgs {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         CertCommand::Ls => {
-            let certificates = list(env, &env.reader().await?).await?;
+            let certificates = list(env, &env.read_only_client().await?).await?;
             env.printer.show(&certificates)?;
         }
         CertCommand::Ca => {
             let configured_ca = env.connection()?.ca;
-            let client = env.reader().await?;
+            let client = env.read_only_client().await?;
             let status = client.read(|client| {
                 let mut fleet = client.fleet();
                 async move { fleet.status(v1::StatusRequest {}).await }
             });
 
-            let trusted = authorities(&configured_ca, &status.await?.authorities_der);
+            let trusted = updated_authorities(&configured_ca, &status.await?.authorities_der);
             let pem: String = trusted.iter().map(runyard_transport::certificate_to_pem).collect();
-            env.printer.data(pem.as_bytes())?;
+            env.printer.write_stdout(pem.as_bytes())?;
         }
         CertCommand::Rotate(RotateArgs { authority, .. }) if authority.is_requested() => {
             rotate_ca::rotate(env, authority).await?;
@@ -223,7 +223,7 @@ impl Printable for CertificateList {
         let columns = [
             Column::new("KIND"),
             Column::new("NAME"),
-            Column::whole("UNTIL"),
+            Column::untruncated("UNTIL"),
             Column::wide_if("AUTHORITY", has_single_ca),
             Column::new("FINGERPRINT"),
         ];

@@ -4,7 +4,7 @@ mod invite;
 mod move_blobs;
 mod peers;
 
-pub(crate) use peers::{ends, troubles};
+pub(crate) use peers::{cluster_problems, describe_expiry};
 
 use std::io::IsTerminal as _;
 use std::path::Path;
@@ -129,7 +129,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         // Recovery works offline: without a majority the cluster cannot respond.
         ClusterCommand::Recover { dir } => return recover(&dir.resolve()?, env),
         ClusterCommand::Status => {
-            let status = fetch_status(&env.reader().await?).await?;
+            let status = fetch_status(&env.read_only_client().await?).await?;
             let (version, supported) = (status.state_version, status.known_state_version);
             let backups = status.backups.clone().unwrap_or_default();
             peers::show(env, status)?;
@@ -143,7 +143,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     "the state version is {version}, and all coordinators support {supported}; you can still \
                      downgrade until you finalize the upgrade"
                 ));
-                env.printer.next("runyard cluster finalize");
+                env.printer.suggest_command("runyard cluster finalize");
             }
         }
         ClusterCommand::Finalize { oldest_agent } => {
@@ -177,7 +177,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     "{} is already in the cluster as {}",
                     invitation.host, invitation.peer
                 ));
-                env.printer.next("runyard cluster status");
+                env.printer.suggest_command("runyard cluster status");
             }
             invite::show(env, &invitation)?;
         }
@@ -228,7 +228,7 @@ async fn transfer_leader(env: &CommandContext, to: String) -> Result<()> {
 
     if to.is_empty() {
         env.printer.note("transferring leadership to another coordinator");
-        env.printer.next("runyard cluster status");
+        env.printer.suggest_command("runyard cluster status");
         return Ok(());
     }
 
@@ -256,8 +256,8 @@ async fn leader_id(client: &Client) -> Result<String> {
 }
 
 fn recover(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
-    let recovery = runyard_server::recover(dir).map_err(super::backup::explain)?;
-    env.printer.warn(&data_loss_warning(&recovery.found, env.printer.look().now_ms));
+    let recovery = runyard_server::prepare_recovery(dir).map_err(super::backup::backup_error)?;
+    env.printer.warn(&data_loss_warning(&recovery.report, env.printer.render_options().now_ms));
 
     let (global, _) = env.settings();
     let can_ask = std::io::stdin().is_terminal() && env.printer.stderr_tty;
@@ -271,21 +271,21 @@ fn recover(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
         "permanently remove the other coordinators and recover from this coordinator's data?",
     )?;
 
-    let recovered = recovery.carry_out().map_err(super::backup::explain)?;
-    env.printer.answer(&json!({
-        "group": recovered.group,
+    let recovered = recovery.commit().map_err(super::backup::backup_error)?;
+    env.printer.show_if_structured(&json!({
+        "group": recovered.cluster_id,
         "peer": recovered.peer,
         "generation": recovered.generation,
         "committed_index": recovered.committed,
         "last_index": recovered.last_index,
         "newest_ms": recovered.newest_ms,
-        "given_up": recovered.others.iter().map(|(id, _)| id).collect::<Vec<_>>(),
+        "given_up": recovered.removed_peers.iter().map(|(id, _)| id).collect::<Vec<_>>(),
         "dir": dir,
     }))?;
 
-    let (cluster, peer) = (&recovered.group, &recovered.peer);
+    let (cluster, peer) = (&recovered.cluster_id, &recovered.peer);
     env.printer.note(&format!("coordinator {peer} is now the only member of cluster {cluster}"));
-    env.printer.next(&format!("runyard server --dir {}", dir.display()));
+    env.printer.suggest_command(&format!("runyard server --dir {}", dir.display()));
     Ok(ExitOutcome::OK)
 }
 
@@ -293,14 +293,14 @@ fn recover(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
 fn data_loss_warning(report: &RecoveryReport, now_ms: u64) -> String {
     let RecoveryReport { committed, last_index, newest_ms, .. } = report;
     let other_peers: String =
-        report.others.iter().map(|(id, address)| format!("  {id}  {address}\n")).collect();
+        report.removed_peers.iter().map(|(id, address)| format!("  {id}  {address}\n")).collect();
     format!(
         "Coordinator {} of cluster {} has log entries up to {last_index}; entries up to {committed} are \
          known to be committed.\nThe latest entry is from {}, {} ago. Any writes that the other \
          coordinators acknowledged after that will be lost.\nThese coordinators will be removed permanently \
          and must never run again:\n{}",
         report.peer,
-        report.group,
+        report.cluster_id,
         time(*newest_ms),
         age(now_ms, *newest_ms),
         other_peers.trim_end()

@@ -118,9 +118,9 @@ enum NodesCommand {
 /// Runs a `runyard nodes` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
-        NodesCommand::Ls | NodesCommand::Get { .. } => env.reader().await?,
-        NodesCommand::Maintenance(args) if args.only_reads() => env.reader().await?,
-        NodesCommand::Upgrade(args) if args.only_reads() => env.reader().await?,
+        NodesCommand::Ls | NodesCommand::Get { .. } => env.read_only_client().await?,
+        NodesCommand::Maintenance(args) if args.only_reads() => env.read_only_client().await?,
+        NodesCommand::Upgrade(args) if args.only_reads() => env.read_only_client().await?,
         _ => env.client().await?,
     };
 
@@ -139,7 +139,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             }
             env.printer
                 .note(&format!("cordoned {}: no new work will be scheduled on it", node.name));
-            env.printer.next(&format!("runyard nodes uncordon {}", node.name));
+            env.printer.suggest_command(&format!("runyard nodes uncordon {}", node.name));
         }
         NodesCommand::Drain { name, deadline, wait, reason } => {
             let to_ms =
@@ -155,7 +155,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 env.printer.show(&NodeView(node.clone()))?;
             }
             env.printer.note(&format!("uncordoned {}", node.name));
-            env.printer.next("runyard nodes ls");
+            env.printer.suggest_command("runyard nodes ls");
         }
         NodesCommand::Label(args) => labels::run(args, &client, env).await?,
         NodesCommand::Maintenance(args) => return maintenance::run(args, &client, env).await,
@@ -181,7 +181,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     format!("{} accepts only work that tolerates {}", node.name, taints.join(", "))
                 }
             });
-            env.printer.next(&format!("runyard nodes get {}", node.name));
+            env.printer.suggest_command(&format!("runyard nodes get {}", node.name));
         }
         NodesCommand::Rm { name, force } => {
             let consequence = if force { ", along with all work running on it" } else { "" };
@@ -194,9 +194,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 .await
                 .map_err(with_node_list_hint)?;
 
-            env.printer.answer(&serde_json::json!({ "node": name, "removed": true }))?;
+            env.printer
+                .show_if_structured(&serde_json::json!({ "node": name, "removed": true }))?;
             env.printer.note(&format!("removed {name}; it needs a new join token to rejoin"));
-            env.printer.next("runyard nodes ls");
+            env.printer.suggest_command("runyard nodes ls");
         }
         NodesCommand::StopOrphan { node, worker, reason } => {
             env.confirm(&format!("stop {worker} on {node}? its work will be lost"))?;
@@ -212,7 +213,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 env.printer.show(&NodeView(node.clone()))?;
             }
             env.printer.note(&format!("stopping {}", request.worker));
-            env.printer.next(&format!("runyard nodes get {}", node.name));
+            env.printer.suggest_command(&format!("runyard nodes get {}", node.name));
         }
     }
     Ok(ExitOutcome::OK)
@@ -361,9 +362,9 @@ async fn drain(
     }
     if is_drained(&node) {
         env.printer.note(&format!("{name} is drained"));
-        env.printer.next(&format!("runyard nodes uncordon {name}"));
+        env.printer.suggest_command(&format!("runyard nodes uncordon {name}"));
     } else {
-        env.printer.next(&format!("runyard nodes get {name}"));
+        env.printer.suggest_command(&format!("runyard nodes get {name}"));
     }
     Ok(exit)
 }
@@ -493,12 +494,12 @@ fn node_warnings(node: &v1::Node) -> Option<String> {
 
 /// Formats allocated and total devices, as in `1/2`. Empty if the node has none.
 fn allocated_devices(devices: &[v1::Device]) -> String {
-    let allocated = runyard_output::gpu_amount(devices.iter().map(held_thousandths).sum());
+    let allocated = runyard_output::gpu_amount(devices.iter().map(allocated_thousandths).sum());
     if devices.is_empty() { String::new() } else { format!("{allocated}/{}", devices.len()) }
 }
 
 /// Returns how much of a device is allocated, in thousandths.
-pub(crate) fn held_thousandths(device: &v1::Device) -> u64 {
+pub(crate) fn allocated_thousandths(device: &v1::Device) -> u64 {
     match device.shares.as_slice() {
         [] if device.held_by.is_empty() => 0,
         [] => 1_000,
@@ -515,7 +516,7 @@ fn allocated_gpus_by_model(devices: &[v1::Device]) -> String {
         let name = device.model.trim_start_matches("NVIDIA ");
         let model = format!("{name}{}", if simulated { " (simulated)" } else { "" });
         let (allocated, total) = models.entry(model).or_default();
-        *allocated += held_thousandths(device);
+        *allocated += allocated_thousandths(device);
         *total += 1;
     }
 

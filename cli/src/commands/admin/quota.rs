@@ -77,7 +77,7 @@ impl FromStr for QuotaLimit<ByteSize> {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let list = match args.verb {
         QuotaCommand::Ls => {
-            let client = env.reader().await?;
+            let client = env.read_only_client().await?;
             let read = client.read(|client| {
                 let mut fleet = client.fleet();
                 async move { fleet.list_quotas(v1::ListQuotasRequest {}).await }

@@ -60,12 +60,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             if runyard_remote::is_source_variable(&name) {
                 env.printer.note("remote inputs use this secret without any `secrets:` entry");
             }
-            env.printer.next(&format!(
+            env.printer.suggest_command(&format!(
                 "add `secrets: [{name}]` at the top of runyard.yaml and to each stage that needs it"
             ));
         }
         SecretsCommand::Ls => {
-            let client = env.reader().await?;
+            let client = env.read_only_client().await?;
             let read = client.read(|client| {
                 let (mut fleet, project) = (client.fleet(), client.project);
                 async move { fleet.list_secrets(v1::ListSecretsRequest { project }).await }
@@ -89,7 +89,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 })?;
 
             env.printer.note(&format!("removed secret {name}"));
-            env.printer.answer(&json!({ "name": name, "removed": true }))?;
+            env.printer.show_if_structured(&json!({ "name": name, "removed": true }))?;
         }
         SecretsCommand::RotateKey => {
             let client = env.client().await?;
@@ -104,7 +104,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 "the cluster's sealing key is now {key}; copy `sealing.key` from a coordinator's directory \
                  to a safe place again, because the old key cannot decrypt new backups"
             ));
-            env.printer.answer(&json!({ "key": key }))?;
+            env.printer.show_if_structured(&json!({ "key": key }))?;
         }
     }
     Ok(ExitOutcome::OK)
@@ -114,7 +114,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// `echo` adds.
 fn read_value(env: &CommandContext, name: &str) -> Result<String> {
     let mut value = if std::io::stdin().is_terminal() {
-        stdin::hidden(env, &format!("the value of {name}"))?
+        stdin::prompt_hidden(env, &format!("the value of {name}"))?
     } else {
         stdin::text()?
     };
@@ -137,8 +137,12 @@ impl ListItem for v1::SecretInfo {
     }
 
     fn table(items: &[Self], options: &RenderOptions) -> Table {
-        let columns =
-            [Column::new("NAME"), Column::whole("SET"), Column::new("BY"), Column::new("REVISION")];
+        let columns = [
+            Column::new("NAME"),
+            Column::untruncated("SET"),
+            Column::new("BY"),
+            Column::new("REVISION"),
+        ];
         let mut table = Table::new(columns, "No secrets.");
         for secret in items {
             table.row([

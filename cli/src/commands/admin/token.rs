@@ -109,7 +109,7 @@ impl TokenKindArg {
 /// Runs a `runyard token` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match args.verb {
-        TokenCommand::Ls => env.reader().await?,
+        TokenCommand::Ls => env.read_only_client().await?,
         TokenCommand::Create { .. } | TokenCommand::Revoke { .. } => env.client().await?,
     };
 
@@ -159,7 +159,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             })?;
 
             env.printer.note(&format!("revoked token {id}"));
-            env.printer.answer(&json!({ "id": id, "revoked": true }))?;
+            env.printer.show_if_structured(&json!({ "id": id, "revoked": true }))?;
         }
     }
     Ok(ExitOutcome::OK)
@@ -215,10 +215,10 @@ async fn create(
     }
 
     if env.printer.is_structured_format() {
-        return env.printer.answer(&json_of("CreateTokenResponse", &created)?);
+        return env.printer.show_if_structured(&json_of("CreateTokenResponse", &created)?);
     }
 
-    env.printer.data(format!("{}\n", created.token).as_bytes())?;
+    env.printer.write_stdout(format!("{}\n", created.token).as_bytes())?;
     let validity = match created.expires_ms {
         0 => String::new(),
         expires_ms => format!(", valid until {}", time(expires_ms)),
@@ -226,9 +226,9 @@ async fn create(
     env.printer
         .note(&format!("created token {}{validity}; it will not be shown again", created.id));
     match kind {
-        TokenKindArg::Agent => env.printer.next("runyard agent --join TOKEN@HOST:PORT"),
-        TokenKindArg::Peer => env.printer.next("runyard server join TOKEN@HOST:PORT"),
-        TokenKindArg::User => env.printer.next("runyard login HOST:PORT --pin SHA256 (paste the token at the prompt; `runyard cert ls` shows \
+        TokenKindArg::Agent => env.printer.suggest_command("runyard agent --join TOKEN@HOST:PORT"),
+        TokenKindArg::Peer => env.printer.suggest_command("runyard server join TOKEN@HOST:PORT"),
+        TokenKindArg::User => env.printer.suggest_command("runyard login HOST:PORT --pin SHA256 (paste the token at the prompt; `runyard cert ls` shows \
              the pin)"),
     }
     Ok(())
@@ -298,12 +298,12 @@ impl Printable for TokenList {
 
     fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
-            Column::whole("ID"),
+            Column::untruncated("ID"),
             Column::new("KIND"),
             Column::new("NAME"),
             Column::new("STATE"),
             Column::wide_if("AGE", options.width.is_some_and(|width| width < 100)),
-            Column::whole("EXPIRES"),
+            Column::untruncated("EXPIRES"),
             Column::new("OPENS"),
         ];
 

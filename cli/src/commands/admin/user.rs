@@ -78,7 +78,7 @@ pub(super) fn explicit_project_flag(env: &CommandContext) -> String {
 }
 
 /// Formats role grants, as in `admin in all projects, viewer in vision`.
-pub(crate) fn roles(grants: &[v1::Grant]) -> String {
+pub(crate) fn format_grants(grants: &[v1::Grant]) -> String {
     let descriptions = grants.iter().map(|grant| match grant.project.as_str() {
         "" => format!("{} in all projects", grant.role),
         project => format!("{} in {project}", grant.role),
@@ -91,7 +91,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let project = explicit_project_flag(env);
     match args.verb {
         UserCommand::Ls => {
-            let client = env.reader().await?;
+            let client = env.read_only_client().await?;
             let read = client.read(|client| {
                 let (mut fleet, project) = (client.fleet(), project.clone());
                 async move { fleet.list_users(v1::ListUsersRequest { project }).await }
@@ -124,7 +124,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let has_access = !user.disabled && !user.grants.is_empty();
             env.printer.show(&IndexedList { index: 0, items: vec![user] })?;
             if has_access {
-                env.printer.next(&next_command);
+                env.printer.suggest_command(&next_command);
             }
         }
         UserCommand::Rm { name } => {
@@ -138,7 +138,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 .await?;
 
             env.printer.note(&format!("removed user {name}; their tokens are no longer valid"));
-            env.printer.answer(&json!({ "name": name, "removed": true }))?;
+            env.printer.show_if_structured(&json!({ "name": name, "removed": true }))?;
         }
     }
     Ok(ExitOutcome::OK)
@@ -156,7 +156,7 @@ impl ListItem for v1::User {
             [Column::new("NAME"), Column::new("STATE"), Column::new("ROLES"), Column::new("AGE")];
         let mut table = Table::new(columns, "No users.");
         for user in items {
-            let roles = match roles(&user.grants) {
+            let roles = match format_grants(&user.grants) {
                 none if none.is_empty() => "none".to_owned(),
                 roles => roles,
             };

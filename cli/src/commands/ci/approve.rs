@@ -23,11 +23,11 @@ pub(crate) struct Args {
 /// Runs `runyard approve`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let target = client.target(&stdin::name(&args.run)?).await?;
+    let target = client.resolve_target(&stdin::name(&args.run)?).await?;
     if let Some(reason) = &args.reason {
         return StageDecision::Approve.send(env, &client, &target, reason).await;
     }
-    if !target.rest.is_empty() {
+    if !target.subpath.is_empty() {
         let key = target.key();
         return Err(CliError::usage(format!("approving `{key}` needs a reason")).help(format!(
             "add `--reason TEXT`, or use `runyard gate approve {key} --reason TEXT` for a model that \
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         async move { repositories.approve_run(request).await }
     });
     let response = response.await?;
-    env.printer.answer(&json_of("ApproveRunResponse", &response)?)?;
+    env.printer.show_if_structured(&json_of("ApproveRunResponse", &response)?)?;
 
     let run = plain(&response.run);
     let commit = plain(&response.commit.chars().take(8).collect::<String>());
@@ -58,6 +58,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             plain(&response.pending_gates.join(", "))
         ));
     }
-    env.printer.next(&format!("runyard watch {run}"));
+    env.printer.suggest_command(&format!("runyard watch {run}"));
     Ok(ExitOutcome::OK)
 }

@@ -142,8 +142,10 @@ async fn add(
 
     env.printer.note(&format!("\n{}", webhook_advice(&repository)));
     match repository.decisions.iter().find(|decision| !decision.run.is_empty()) {
-        Some(decision) => env.printer.next(&format!("runyard watch {}", plain(&decision.run))),
-        None => env.printer.next(&format!("runyard repos get {}", plain(&name))),
+        Some(decision) => {
+            env.printer.suggest_command(&format!("runyard watch {}", plain(&decision.run)))
+        }
+        None => env.printer.suggest_command(&format!("runyard repos get {}", plain(&name))),
     }
     Ok(())
 }
@@ -225,7 +227,7 @@ async fn list(env: &CommandContext) -> Result<()> {
     if let Some(next_command) = next_command
         && !env.printer.is_machine_readable()
     {
-        env.printer.next(&next_command);
+        env.printer.suggest_command(&next_command);
     }
     Ok(())
 }
@@ -293,7 +295,7 @@ async fn pause(env: &CommandContext, name: &str, paused: bool) -> Result<()> {
     } else {
         format!("resumed repository {name}")
     });
-    env.printer.answer(&runyard_output::json_of("Repository", &repository)?)
+    env.printer.show_if_structured(&runyard_output::json_of("Repository", &repository)?)
 }
 
 async fn remove(env: &CommandContext, name: &str) -> Result<()> {
@@ -308,5 +310,5 @@ async fn remove(env: &CommandContext, name: &str) -> Result<()> {
     })?;
 
     env.printer.note(&format!("removed repository {}", plain(name)));
-    env.printer.answer(&json!({ "name": name, "removed": true }))
+    env.printer.show_if_structured(&json!({ "name": name, "removed": true }))
 }

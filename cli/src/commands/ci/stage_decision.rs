@@ -35,13 +35,13 @@ impl StageDecision {
         });
         let approval = approval.await?;
 
-        env.printer.answer(&json_of("StageApproval", &approval)?)?;
+        env.printer.show_if_structured(&json_of("StageApproval", &approval)?)?;
         env.printer.note(&plain(&format!("{} {}/{stage}", approval.state, target.run)));
         if approve {
             for objection in &approval.objections {
                 env.printer.note(&format!("overruled: {}", plain(objection)));
             }
-            env.printer.next(&format!("runyard watch {}", plain(&target.run)));
+            env.printer.suggest_command(&format!("runyard watch {}", plain(&target.run)));
         }
         Ok(ExitOutcome::OK)
     }
@@ -66,7 +66,7 @@ impl StageDecision {
         };
 
         match (target.stage(), waiting.as_slice()) {
-            (Some(stage), _) if stage != target.rest => {
+            (Some(stage), _) if stage != target.subpath => {
                 Err(CliError::usage("one decision covers all tasks of a stage")
                     .help(format!("use `runyard {verb} {name}/{stage} --reason TEXT`")))
             }

@@ -29,7 +29,7 @@ enum TriggersCommand {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         TriggersCommand::Ls => {
-            let client = env.reader().await?;
+            let client = env.read_only_client().await?;
             let response = client.read(|client| {
                 let mut datasets = client.datasets();
                 let request = v1::ListDataTriggersRequest { project: client.project };

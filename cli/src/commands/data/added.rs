@@ -36,13 +36,13 @@ impl AddedVersion<'_> {
         });
 
         if !env.printer.is_structured_format() {
-            return env.printer.data(format!("{reference}\n").as_bytes());
+            return env.printer.write_stdout(format!("{reference}\n").as_bytes());
         }
 
         document["name"] = json!(self.name);
         document["existed"] = json!(self.existed);
         document["new_bytes"] = json!(new_bytes);
         document["uploaded_bytes"] = json!(self.upload.uploaded_bytes);
-        env.printer.answer(&document)
+        env.printer.show_if_structured(&document)
     }
 }

@@ -74,7 +74,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     match args.verb {
         DatasetsCommand::Add(args) => add::run(args, env).await?,
         DatasetsCommand::Ls => {
-            let client = env.reader().await?;
+            let client = env.read_only_client().await?;
             let response =
                 client.read(|client| {
                     let mut datasets = client.datasets();
@@ -86,10 +86,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.show(&IndexedList { index, items })?;
         }
         DatasetsCommand::Get { name } => {
-            env.printer.show(&get(&env.reader().await?, &name).await?)?
+            env.printer.show(&get(&env.read_only_client().await?, &name).await?)?
         }
         DatasetsCommand::Pull { name, flags } => {
-            let client = env.reader().await?;
+            let client = env.read_only_client().await?;
             let v1::DatasetVersion { version, root, in_place, .. } =
                 &resolve(&client, &name).await?;
             let version =
@@ -211,5 +211,7 @@ async fn remove(env: &CommandContext, text: &str, all: bool) -> Result<()> {
         Some(_) => format!("removed {description}"),
         None => format!("removed {} of {name}", count(removed, "version")),
     });
-    env.printer.answer(&json!({ "name": name.as_str(), "version": version, "removed": removed }))
+    env.printer.show_if_structured(
+        &json!({ "name": name.as_str(), "version": version, "removed": removed }),
+    )
 }

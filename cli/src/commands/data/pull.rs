@@ -76,7 +76,7 @@ pub(crate) async fn pull(
         block_in_place(|| Checkout::plan(tree, &args.into, &|path| filter.matches(path), &options));
     let checkout = checkout.map_err(transfer_error)?;
 
-    let extra = describe_extra(checkout.extra(), &reference);
+    let extra = describe_extra(checkout.extra_files(), &reference);
     if let Some(extra) = &extra
         && args.delete
     {
@@ -89,7 +89,7 @@ pub(crate) async fn pull(
         Some(mut manifest) => {
             let pending = block_in_place(|| checkout.prepare()).map_err(transfer_error)?;
             let needed: BTreeSet<&str> =
-                pending.whole.iter().map(|file| file.path.as_str()).collect();
+                pending.unstaged.iter().map(|file| file.path.as_str()).collect();
             manifest.files.retain(|file| needed.contains(file.path.as_str()));
             progress.line(&format!("● copying from {}", plain(version.in_place)));
             fetch(&manifest, &checkout.staging_path(), &progress).await?;
@@ -99,8 +99,11 @@ pub(crate) async fn pull(
     block_in_place(|| checkout.commit()).map_err(transfer_error)?;
 
     let (files, size) = (checkout.tree().files.len() as u64, checkout.tree().bytes());
-    let (deleted, extra_files) =
-        if args.delete { (checkout.extra().len(), 0) } else { (0, checkout.extra().len()) };
+    let (deleted, extra_files) = if args.delete {
+        (checkout.extra_files().len(), 0)
+    } else {
+        (0, checkout.extra_files().len())
+    };
     let deletions = if deleted > 0 {
         format!(", {} deleted", count(deleted as u64, "file"))
     } else {
@@ -121,16 +124,16 @@ pub(crate) async fn pull(
     }
 
     if !env.printer.is_structured_format() {
-        env.printer.data(format!("{destination}\n").as_bytes())?;
+        env.printer.write_stdout(format!("{destination}\n").as_bytes())?;
     }
-    env.printer.answer(&json!({
+    env.printer.show_if_structured(&json!({
         "name": version.name,
         "version": version.number,
         "root": version.root,
         "path": args.into.display().to_string(),
         "files": files,
         "bytes": size,
-        "written_files": checkout.needed().count(),
+        "written_files": checkout.needed_files().count(),
         "downloaded_bytes": downloaded,
         "deleted_files": deleted,
         "extra_files": extra_files,

@@ -38,7 +38,7 @@ pub(super) async fn fetch(
         return Ok(());
     }
 
-    let bar = progress.bytes("downloading");
+    let bar = progress.byte_bar("downloading");
     let done_bytes = AtomicU64::new(0);
     let total = manifest.total_bytes();
     let advance = |bytes_read| {

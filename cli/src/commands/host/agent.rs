@@ -237,7 +237,7 @@ async fn report_phases(
         let phase = *phases.borrow_and_update();
         notifier.ready(match phase {
             AgentPhase::Starting => continue,
-            AgentPhase::Alone => "no coordinator is reachable; workers keep running",
+            AgentPhase::Disconnected => "no coordinator is reachable; workers keep running",
             AgentPhase::Connected => "connected",
         });
         if let Some(process_info) = &mut process_info {
@@ -255,7 +255,11 @@ pub(crate) fn find_local_agent_dir() -> Option<PathBuf> {
     let is_running = |dir: &PathBuf| {
         AgentProcessInfo::read(dir).ok().flatten().is_some_and(|agent| agent.process.is_alive())
     };
-    candidates.into_iter().flatten().filter(|dir| diagnostics::is_agent(dir)).max_by_key(is_running)
+    candidates
+        .into_iter()
+        .flatten()
+        .filter(|dir| diagnostics::is_agent_dir(dir))
+        .max_by_key(is_running)
 }
 
 fn build_config(args: AgentRunArgs) -> Result<AgentConfig> {
@@ -353,7 +357,7 @@ fn parse_stage_users(values: &[String]) -> Result<StageUsers> {
             Err(CliError::usage("--stage-user sets no default user for other projects")
                 .help("add one without a project: `--stage-user NAME`"))
         }
-        (default_user, _) => Ok(StageUsers { others: default_user.flatten(), projects }),
+        (default_user, _) => Ok(StageUsers { default_user: default_user.flatten(), projects }),
     }
 }
 
@@ -493,7 +497,7 @@ mod tests {
         assert_eq!(read(""), Ok(StageUsers::default()));
         assert_eq!(read("OWN"), Ok(StageUsers::default()), "it is who this process is");
         let both = read("vision=OWN OWN").expect("reads");
-        assert!(both.others.is_none() && both.projects.contains_key("vision"), "{both:?}");
+        assert!(both.default_user.is_none() && both.projects.contains_key("vision"), "{both:?}");
         for (bad, word) in [
             ("vision=OWN", "no default user for other projects"),
             ("OWN OWN", "a user is already set"),

@@ -22,7 +22,7 @@ use runyard_output::{Cell, Column, Table, count, number, plain};
 use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
-use super::dev::agents;
+use super::dev::agent_options;
 use super::dev::handle::{DevClusterHandle, cluster_error, wait_for_ready_nodes};
 use super::dev::local_config::write_folder_config;
 use super::signals;
@@ -143,7 +143,7 @@ fn cluster_options(dir: &Path, env: &CommandContext) -> Result<ClusterOptions> {
         binary,
         dir: dir.join("cluster"),
         listen: any_port,
-        agents: agents(AGENTS, GPUS_PER_AGENT, Some(any_port), &[]),
+        agents: agent_options(AGENTS, GPUS_PER_AGENT, Some(any_port), &[]),
         environments: env.paths.cache.join("envs"),
         log: std::env::var("RUNYARD_LOG").unwrap_or_else(|_| "info".into()),
         env: Default::default(),
@@ -184,7 +184,7 @@ async fn run_steps(
         .with(|cluster| cluster.gateway())
         .await?
         .ok_or_else(|| CliError::new(CliErrorKind::Internal, "the demo cluster has no gateway"))?;
-    let predictor = PredictionClient::new(gateway, MODEL, files::request()?)?;
+    let predictor = PredictionClient::new(gateway, MODEL, files::prediction_request()?)?;
     let demo = DemoContext {
         env,
         handle: handle.clone(),
@@ -262,7 +262,7 @@ async fn login_hint(demo: &DemoContext<'_>, dir: &Path) -> Result<String> {
     Ok(format!(
         "{}\n{indent:21}{}; for a new one, use `runyard open` in\n{indent:21}{}",
         link.url,
-        link.terms(),
+        link.validity_note(),
         dir.display(),
         indent = ""
     ))
@@ -284,10 +284,11 @@ async fn print_summary(
             Cell::new(&summary.result),
         ]);
     }
-    narrator.raw(&table.render(&demo.env.printer.look()))?;
+    narrator.raw(&table.render(&demo.env.printer.render_options()))?;
 
     narrator.heading("Where the live model came from: `runyard why digits@champion`")?;
-    let lineage = demo.handle.try_with(|cluster| cluster.verb(&["why", "digits@champion"])).await?;
+    let lineage =
+        demo.handle.try_with(|cluster| cluster.run_cli(&["why", "digits@champion"])).await?;
     narrator.raw(&lineage)?;
 
     narrator.heading("Next")?;
@@ -300,6 +301,6 @@ async fn print_summary(
     ))?;
     narrator.raw(&format!(
         "\n{}\n",
-        narrator.dim(&format!("The demo took {:.0} s.", narrator.seconds()))
+        narrator.dim(&format!("The demo took {:.0} s.", narrator.elapsed_seconds()))
     ))
 }

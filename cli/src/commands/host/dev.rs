@@ -96,7 +96,7 @@ async fn supervise(
         }
         for event in handle.with(Cluster::watch).await? {
             env.printer.warn(&match event {
-                SupervisorEvent::Died { name, how: cause, pause: delay } => {
+                SupervisorEvent::Died { name, exit_status: cause, pause: delay } => {
                     format!("✗ {name} died ({cause}); restarting in {} ms", delay.as_millis())
                 }
                 SupervisorEvent::Restarted { name } => format!("✓ {name} restarted"),
@@ -127,7 +127,7 @@ async fn shut_down(handle: &DevClusterHandle, env: &CommandContext) -> Result<()
 /// Cancels all active runs and waits for them to finish.
 async fn cancel_runs(client: &Client, env: &CommandContext) -> Result<()> {
     let (_, runs) =
-        tokio::time::timeout(Duration::from_secs(3), client.list(false, 0)).await.map_err(
+        tokio::time::timeout(Duration::from_secs(3), client.list_runs(false, 0)).await.map_err(
             |_| CliError::new(CliErrorKind::Unreachable, "the coordinator is not responding"),
         )??;
     for run in runs.iter().filter(|run| !is_finished(&run.state)) {
@@ -187,7 +187,7 @@ async fn describe_cluster(
 
     if env.printer.is_structured_format() {
         let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
-        env.printer.answer(&serde_json::json!({
+        env.printer.show_if_structured(&serde_json::json!({
             "address": address,
             "page": status.page,
             "login_url": url,
@@ -197,7 +197,7 @@ async fn describe_cluster(
             "adopted": adopted,
         }))?;
     } else {
-        env.printer.data(text.as_bytes())?;
+        env.printer.write_stdout(text.as_bytes())?;
     }
 
     if !adopted.is_empty() {
@@ -205,10 +205,10 @@ async fn describe_cluster(
             .note(&format!("adopted processes that were still running: {}", adopted.join(", ")));
     }
     if let Some(link) = &link {
-        env.printer.note(&format!("{}; `runyard open` makes a new one", link.terms()));
+        env.printer.note(&format!("{}; `runyard open` makes a new one", link.validity_note()));
     }
     env.printer.note("Press Ctrl-C to stop the cluster. In another terminal, from this directory:");
-    env.printer.next("runyard run");
+    env.printer.suggest_command("runyard run");
     Ok(())
 }
 
@@ -224,7 +224,7 @@ fn cluster_options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> 
     let mounts = mounts.collect::<Result<Vec<_>>>()?;
 
     let gateway = local_address(args.gateway_port, 7480, has_saved_ports);
-    let mut agents = agents(args.agents.into(), args.gpus, Some(gateway), &mounts);
+    let mut agents = agent_options(args.agents.into(), args.gpus, Some(gateway), &mounts);
     for agent in &mut agents {
         agent.cpu_milli = agent.cpu_milli.map(|milli| milli.max(CPU_MILLI_MIN));
     }
@@ -243,7 +243,7 @@ fn cluster_options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> 
 }
 
 /// Configures `count` agents that share this host's CPUs and memory. The first runs the gateway.
-pub(crate) fn agents(
+pub(crate) fn agent_options(
     count: u64,
     gpus: u32,
     gateway: Option<SocketAddr>,
@@ -285,7 +285,7 @@ mod tests {
     fn dev_agents_do_not_overcommit_host_memory() {
         let memory = runyard_daemon::host_memory_bytes();
         for count in [1, 2, 3] {
-            let agents = agents(count, 0, None, &[]);
+            let agents = agent_options(count, 0, None, &[]);
             let offered: u64 = agents.iter().filter_map(|agent| agent.memory_bytes).sum();
             assert!(offered <= memory && offered > memory - 16, "{offered} of {memory}");
         }

@@ -74,7 +74,7 @@ impl ExternalCaArgs {
         self.ca_cert.is_some()
     }
 
-    pub(crate) fn authority(self) -> Option<ExternalCa> {
+    pub(crate) fn into_external_ca(self) -> Option<ExternalCa> {
         self.ca_cert.zip(self.ca_key).map(|(certificates, key)| ExternalCa { certificates, key })
     }
 }
@@ -121,7 +121,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     start_daemon_logging(global.verbose, global.color, None);
     match args.verb {
         Some(ServerCommand::Init { dir, external_ca }) => {
-            init(&dir.resolve()?, external_ca.authority().as_ref(), env)
+            init(&dir.resolve()?, external_ca.into_external_ca().as_ref(), env)
         }
         Some(ServerCommand::Join { dir, join }) => join_cluster(&dir.resolve()?, &join, env).await,
         None => serve(args.serve, env).await,
@@ -157,30 +157,30 @@ fn init(dir: &Path, external_ca: Option<&ExternalCa>, env: &CommandContext) -> R
 
     if env.printer.is_structured_format() {
         let value = serde_json::json!({
-            "group": cluster.group,
+            "group": cluster.cluster_id,
             "pin": cluster.pin,
             "admin_token_file": cluster.admin_file,
             "sealing_key_file": cluster.sealing_file,
             "dir": dir.to_string(),
             "ca_pem": cluster.ca_pem,
         });
-        env.printer.answer(&value)?;
+        env.printer.show_if_structured(&value)?;
         return Ok(ExitOutcome::OK);
     }
 
-    env.printer.data(
+    env.printer.write_stdout(
         format!(
             "cluster      {}\ndirectory    {dir}\npin          {}\nadmin token  {} (mode 0600; keep it \
              safe)\nsealing key  {} (mode 0600; keep a copy elsewhere: it decrypts backups)\n",
-            cluster.group,
+            cluster.cluster_id,
             cluster.pin,
             cluster.admin_file.display(),
             cluster.sealing_file.display()
         )
         .as_bytes(),
     )?;
-    env.printer.next(&format!("runyard server --dir {dir}"));
-    env.printer.next(&format!(
+    env.printer.suggest_command(&format!("runyard server --dir {dir}"));
+    env.printer.suggest_command(&format!(
         "runyard login HOST:7443 --pin {} < {}",
         cluster.pin,
         cluster.admin_file.display()
@@ -196,14 +196,14 @@ async fn join_cluster(dir: &Path, join: &str, env: &CommandContext) -> Result<Ex
 
     if env.printer.is_structured_format() {
         let value =
-            serde_json::json!({ "group": joined.group, "peer": peer, "dir": dir.to_string() });
-        env.printer.answer(&value)?;
+            serde_json::json!({ "group": joined.cluster_id, "peer": peer, "dir": dir.to_string() });
+        env.printer.show_if_structured(&value)?;
         return Ok(ExitOutcome::OK);
     }
 
-    let text = format!("cluster    {}\npeer       {peer}\ndirectory  {dir}\n", joined.group);
-    env.printer.data(text.as_bytes())?;
-    env.printer.next(&format!("runyard server --dir {dir} --host HOST"));
+    let text = format!("cluster    {}\npeer       {peer}\ndirectory  {dir}\n", joined.cluster_id);
+    env.printer.write_stdout(text.as_bytes())?;
+    env.printer.suggest_command(&format!("runyard server --dir {dir} --host HOST"));
     Ok(ExitOutcome::OK)
 }
 
@@ -242,13 +242,13 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     let server = runyard_server::start(config, stop).await.map_err(server_error)?;
     write_address_file(&dir, &server)?;
     notifier.ready(&format!("serving on {}", server.address));
-    env.printer.note(&format!("serving on {}; web UI at {}", server.address, server.page()));
+    env.printer.note(&format!("serving on {}; web UI at {}", server.address, server.web_ui_url()));
 
     let shutdown = server.wait().await.map_err(server_error);
     // Remove the address file so that it does not point to a stopped server.
     let _ = fs_err::remove_file(address_file(&dir));
     match shutdown? {
-        ShutdownReason::BeginsAnew => Err(exec_binary(&reexec_binary)),
+        ShutdownReason::RestartRequired => Err(exec_binary(&reexec_binary)),
         ShutdownReason::Stopped => Ok(ExitOutcome::OK),
     }
 }
@@ -265,7 +265,7 @@ fn write_address_file(dir: &Path, server: &RunningServer) -> Result<()> {
     let text = serde_json::json!({
         "pid": std::process::id(),
         "address": server.address.to_string(),
-        "page": server.page(),
+        "page": server.web_ui_url(),
         "peer_address": server.peer_address.map(|address| address.to_string()),
     });
 
@@ -312,7 +312,7 @@ fn join_error(error: JoinClusterError) -> CliError {
             CliErrorKind::Auth,
             "join tokens are single-use and short-lived; create a new one with `runyard cluster add`",
         ),
-        JoinClusterError::Alone => {
+        JoinClusterError::Standalone => {
             (CliErrorKind::Conflict, "nothing was changed, and the token is still valid")
         }
     };

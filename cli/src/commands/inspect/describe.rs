@@ -10,7 +10,7 @@ mod trigger;
 
 pub(crate) use model_version::{ModelVersionView, outdated_field, pending_mark, version_cell};
 pub(crate) use node::NodeView;
-pub(crate) use run_view::{RunView, commit};
+pub(crate) use run_view::{RunView, short_commit};
 pub(crate) use serving::{DeploymentView, ModelView, describe_failed_rollout};
 pub(crate) use sweep::listed_tasks;
 pub(crate) use trigger::{short_ref, trigger_facts};
@@ -37,12 +37,12 @@ pub(crate) struct Args {
 
 /// Runs `runyard describe`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let client = env.reader().await?;
+    let client = env.read_only_client().await?;
     let name = stdin::name(&args.name)?;
 
     let mut parts: Vec<(&str, Box<dyn Printable>)> = Vec::new();
     let run_lookup = async {
-        let target = client.target(&name).await?;
+        let target = client.resolve_target(&name).await?;
         let run = client.run(&target.run).await?;
         Ok::<_, CliError>((target, run))
     };
@@ -56,7 +56,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             name.replacen("dataset://", "", 1)
         }
         Err(_) if name.starts_with("model://") => {
-            parts.push(("model", registry::view(&client, &name).await?));
+            parts.push(("model", registry::fetch_view(&client, &name).await?));
             name.replacen("model://", "", 1)
         }
         // A name like `node-1` looks like a run, so try the other kinds if no run matches.
@@ -95,7 +95,7 @@ async fn find_non_run_objects(
     if let Some(node) = none_if_missing(crate::commands::admin::nodes::get(client, name).await)? {
         views.push(("node", Box::new(NodeView(node))));
     }
-    if let Some(model) = none_if_missing(registry::view(client, name).await)? {
+    if let Some(model) = none_if_missing(registry::fetch_view(client, name).await)? {
         views.push(("model", model));
     }
     if let Some(deployment) =
@@ -134,7 +134,7 @@ fn none_if_missing<T>(result: Result<T>) -> Result<Option<T>> {
 }
 
 /// Formats `key: value` lines with aligned values, omitting empty ones.
-pub(crate) fn fields(pairs: &[(&str, String)]) -> String {
+pub(crate) fn format_fields(pairs: &[(&str, String)]) -> String {
     let non_empty = || pairs.iter().filter(|(_, value)| !value.is_empty());
     let width = non_empty().map(|(key, _)| key.len()).max().unwrap_or(0) + 2;
     non_empty()
@@ -149,6 +149,6 @@ pub(crate) fn git_line(git: &v1::Git) -> String {
     if git.commit.is_empty() {
         String::new()
     } else {
-        format!("{} {} ({}, {})", commit(git), git.subject, git.branch, git.author)
+        format!("{} {} ({}, {})", short_commit(git), git.subject, git.branch, git.author)
     }
 }

@@ -28,8 +28,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let client = env.client().await?;
             let node = crate::commands::admin::nodes::get(&client, name).await?;
             let status = once(client.fleet().status(v1::StatusRequest {})).await?;
-            let mut checks =
-                node::coordinator_checks(&node, &status.version, env.printer.look().now_ms);
+            let mut checks = node::coordinator_checks(
+                &node,
+                &status.version,
+                env.printer.render_options().now_ms,
+            );
             checks.extend(node::host_checks(&client, &node).await?);
             checks
         }

@@ -26,7 +26,7 @@ pub(crate) struct Args {
 
 /// Runs `runyard events`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let client = if args.follow { env.client().await? } else { env.reader().await? };
+    let client = if args.follow { env.client().await? } else { env.read_only_client().await? };
     let mut request = v1::EventsRequest {
         from_index: args.from,
         follow: args.follow,
@@ -40,7 +40,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         return Ok(ExitOutcome::OK);
     }
 
-    let mut items = env.printer.items();
+    let mut items = env.printer.streaming_list();
     let exit = tokio::select! {
         // Both branches are cancel-safe: following events is read-only.
         result = follow(&client, env, &mut request, &mut items) => {
@@ -52,7 +52,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             ExitOutcome::of(CliErrorKind::Interrupted)
         }
     };
-    env.printer.data(items.end().as_bytes())?;
+    env.printer.write_stdout(items.end().as_bytes())?;
     Ok(exit)
 }
 
@@ -81,12 +81,12 @@ async fn follow(
             }
             (request.from_index, request.from_n) = (event.index, event.n + 1);
 
-            let text = if items.wanted() {
+            let text = if items.is_structured() {
                 items.item(&json_of("Event", &event)?)?
             } else {
                 format_line(&event)
             };
-            env.printer.data(text.as_bytes())?;
+            env.printer.write_stdout(text.as_bytes())?;
 
             remaining = remaining.saturating_sub(1);
             if request.limit > 0 && remaining == 0 {

@@ -34,22 +34,23 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let link = LoginLink::create(&client, route.as_deref()).await?;
 
     if env.printer.is_structured_format() {
-        env.printer
-            .answer(&json!({ "url": link.url, "page": link.page, "ttl_ms": link.ttl_ms }))?;
+        env.printer.show_if_structured(
+            &json!({ "url": link.url, "page": link.page, "ttl_ms": link.ttl_ms }),
+        )?;
     } else if !args.print && launch_browser(&link.url).await {
         env.printer.note(&format!("opened {} in your browser", link.page));
     } else {
-        env.printer.data(format!("{}\n", link.url).as_bytes())?;
-        env.printer.note(&format!("{}; do not share it", link.terms()));
+        env.printer.write_stdout(format!("{}\n", link.url).as_bytes())?;
+        env.printer.note(&format!("{}; do not share it", link.validity_note()));
     }
     Ok(ExitOutcome::OK)
 }
 
 /// Returns the web UI's route for a run or a part of it.
 async fn route(client: &Client, name: &str) -> Result<String> {
-    let target = client.target(name).await?;
+    let target = client.resolve_target(name).await?;
     let run = client.run(&target.run).await?.name;
-    Ok(match target.rest.as_str() {
+    Ok(match target.subpath.as_str() {
         "" => format!("/runs/{run}"),
         _ => format!("/runs/{run}?tab=logs&task={}", percent_encoded(&target.key())),
     })
@@ -83,7 +84,7 @@ impl LoginLink {
     }
 
     /// Says for how long the link works.
-    pub(crate) fn terms(&self) -> String {
+    pub(crate) fn validity_note(&self) -> String {
         format!("the link logs in once, within {}", count(self.ttl_ms / 60_000, "minute"))
     }
 }

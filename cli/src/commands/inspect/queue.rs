@@ -66,7 +66,7 @@ impl Printable for QueueView {
     fn table(&self, options: &RenderOptions) -> Table {
         let items = &self.0.items;
         let columns = [
-            Column::whole("POSITION"),
+            Column::untruncated("POSITION"),
             Column::new("TASK"),
             Column::wide_if("TASKS", items.iter().all(|item| item.tasks == 1)),
             Column::new("PROJECT"),
@@ -76,7 +76,7 @@ impl Printable for QueueView {
                 items.iter().all(|item| item.hidden || item.priority == "normal"),
             ),
             Column::new("NEEDS"),
-            Column::whole("WAITED"),
+            Column::untruncated("WAITED"),
             Column::new("STATUS"),
         ];
 
@@ -149,8 +149,8 @@ impl QueueView {
         resource: fn(&v1::FairShare) -> Option<v1::ResourceShare>,
     ) -> Table {
         let mut columns =
-            vec![Column::new("PROJECT"), Column::new("USER"), Column::whole("WEIGHT")];
-        columns.extend(titles.map(Column::whole));
+            vec![Column::new("PROJECT"), Column::new("USER"), Column::untruncated("WEIGHT")];
+        columns.extend(titles.map(Column::untruncated));
         let mut table = Table::new(columns, "");
 
         let active_share = |share: &v1::FairShare| {

@@ -23,7 +23,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let printer = &env.printer;
     if args.once || !printer.stdout_tty || printer.is_machine_readable() || printer.quiet {
-        printer.show(&FleetSnapshot::read(&env.reader().await?).await?)?;
+        printer.show(&FleetSnapshot::read(&env.read_only_client().await?).await?)?;
         return Ok(ExitOutcome::OK);
     }
 
@@ -33,7 +33,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let mut refresh_error = None;
     loop {
         let (columns, rows) = screen.size();
-        let options = RenderOptions { width: Some(columns), ..printer.look() };
+        let options = RenderOptions { width: Some(columns), ..printer.render_options() };
         let note = match &refresh_error {
             None => "q to quit".to_owned(),
             // After a failed refresh, keep showing the last snapshot.
@@ -48,7 +48,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let refreshed = tokio::select! {
             // Cancel-safe: the request is read-only.
             refreshed = FleetSnapshot::read(&client) => refreshed,
-            () = screen.left() => return Ok(ExitOutcome::OK),
+            () = screen.wait_for_quit() => return Ok(ExitOutcome::OK),
         };
         refresh_error = match refreshed {
             Ok(snapshot) => {

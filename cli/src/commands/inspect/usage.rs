@@ -7,7 +7,7 @@ use runyard_proto::v1;
 use serde_json::Value;
 
 use super::queue::{OTHER_PROJECTS, hours};
-use crate::commands::runs::logs::past;
+use crate::commands::runs::logs::parse_past_time;
 
 /// Arguments of `runyard usage`.
 #[derive(Debug, clap::Args)]
@@ -29,13 +29,13 @@ enum UsageGrouping {
 
 /// Runs `runyard usage`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let since_ms = period_start(&args.since, env.printer.look().now_ms)?;
+    let since_ms = period_start(&args.since, env.printer.render_options().now_ms)?;
     let by = args.by.map_or("", |by| match by {
         UsageGrouping::User => "user",
         UsageGrouping::Project => "project",
     });
 
-    let client = env.reader().await?;
+    let client = env.read_only_client().await?;
     let read = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.get_usage(v1::UsageRequest { since_ms, by: by.to_owned() }).await }
@@ -58,8 +58,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// Parses `--since`, which also takes a date without a time.
 fn period_start(text: &str, now_ms: u64) -> Result<u64> {
-    past("--since", text, now_ms)
-        .or_else(|error| past("--since", &format!("{text}T00:00:00Z"), now_ms).map_err(|_| error))
+    parse_past_time("--since", text, now_ms)
+        .or_else(|error| {
+            parse_past_time("--since", &format!("{text}T00:00:00Z"), now_ms).map_err(|_| error)
+        })
         .map_err(|error| error.help("use a duration (7d) or a UTC date (2026-01-31)"))
 }
 
@@ -135,7 +137,8 @@ impl Printable for UsageView {
 
     fn table(&self, _options: &RenderOptions) -> Table {
         let mut columns = self.keys(Column::new("PROJECT"), Column::new("USER"));
-        columns.extend(["GPU-HOURS", "UTILIZATION", "MEASURED", "CPU-HOURS"].map(Column::whole));
+        columns
+            .extend(["GPU-HOURS", "UTILIZATION", "MEASURED", "CPU-HOURS"].map(Column::untruncated));
         let mut table = Table::new(columns, "Nothing ran in this period.");
         for item in &self.response.items {
             table.row(self.cells(item, item.hidden.then_some(OTHER_PROJECTS)));

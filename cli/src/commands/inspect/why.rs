@@ -29,7 +29,7 @@ pub(crate) struct Args {
 
 /// Runs `runyard why`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let client = env.reader().await?;
+    let client = env.read_only_client().await?;
     let name = stdin::name(&args.target)?;
     if let Some((model, selector)) = name.split_once('@')
         && !model.is_empty()
@@ -45,7 +45,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         Some((deployment, _)) if !deployment.is_empty() => {
             vec![WhyQuery { key: name, similar_tasks: 0 }]
         }
-        _ => waiting_tasks(&client, &client.target(&name).await?).await?,
+        _ => waiting_tasks(&client, &client.resolve_target(&name).await?).await?,
     };
     let omitted = queries.split_off(queries.len().min(EXPLAINED_TASKS_MAX));
 
@@ -69,7 +69,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ));
     }
     if let Some(next) = next {
-        env.printer.next(&plain(&next));
+        env.printer.suggest_command(&plain(&next));
     }
     Ok(ExitOutcome::OK)
 }
@@ -118,7 +118,7 @@ struct WhyQuery {
 /// Returns the waiting tasks of a run or stage, or the target itself if no task is waiting.
 async fn waiting_tasks(client: &Client, target: &RunTarget) -> Result<Vec<WhyQuery>> {
     let target_only = || vec![WhyQuery { key: target.key(), similar_tasks: 0 }];
-    if target.rest.contains('[') || !is_run_name(&target.run) {
+    if target.subpath.contains('[') || !is_run_name(&target.run) {
         return Ok(target_only());
     }
     let queries = group_waiting_tasks(&client.run(&target.run).await?, target);

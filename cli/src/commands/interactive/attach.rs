@@ -6,7 +6,7 @@ use runyard_errors::{ExitOutcome, Result};
 use super::remote_command::WorkerTargetArgs;
 use crate::commands::runs::logs;
 use crate::commands::runs::run::remote_exit_code;
-use crate::commands::runs::watch::ended;
+use crate::commands::runs::watch::has_ended;
 
 /// Arguments of `runyard attach`.
 #[derive(Debug, clap::Args)]
@@ -28,11 +28,11 @@ async fn opening_note(env: &CommandContext, name: &str) -> Result<String> {
     }
 
     let client = env.client().await?;
-    let target = client.target(name).await?;
+    let target = client.resolve_target(name).await?;
     let run = client.run(&target.run).await?;
     let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
     let mut selected = tasks.filter(|task| target.covers(&task.key)).peekable();
-    if selected.peek().is_some() && selected.all(|task| ended(&task.state)) {
+    if selected.peek().is_some() && selected.all(|task| has_ended(&task.state)) {
         let key = target.key();
         return Ok(format!("{key} is no longer running; `runyard logs {key}` prints its full log"));
     }
@@ -49,11 +49,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     let client = env.client().await?;
-    let target = client.target(&target).await?;
+    let target = client.resolve_target(&target).await?;
     let mut run = client.run(&target.run).await?;
     for stage in &mut run.stages {
         stage.tasks.retain(|task| target.covers(&task.key));
-        if target.rest.contains('[') {
+        if target.subpath.contains('[') {
             // A single trial has its own status, whatever becomes of its sweep.
             stage.sweep = None;
         }

@@ -65,8 +65,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let local_address = listener.local_addr().context(CliErrorKind::Failed, || {
             "failed to get the listener's local address".into()
         })?;
-        env.printer
-            .data(format!("{local_address} -> {worker} port {}\n", mapping.remote).as_bytes())?;
+        env.printer.write_stdout(
+            format!("{local_address} -> {worker} port {}\n", mapping.remote).as_bytes(),
+        )?;
 
         let (client, worker, printer) = (client.clone(), worker.clone(), env.printer.clone());
         drop(task::spawn("listen", async move {

@@ -9,7 +9,7 @@ use runyard_output::{Progress, plain};
 use runyard_proto::v1;
 
 use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
-use crate::commands::runs::run::{AdhocResourceArgs, RunSourceArgs, submission};
+use crate::commands::runs::run::{AdhocResourceArgs, RunSourceArgs, prepare_submission};
 use crate::commands::runs::watch;
 use crate::commands::value_parsers::parse_duration;
 
@@ -67,7 +67,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let file = source.load(env)?;
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
-    let request = submission(&client, env, &progress, &file, &source).await?;
+    let request = prepare_submission(&client, env, &progress, &file, &source).await?;
     let run = client.submit(request).await?.run;
     progress.line(&format!("● {} submitted", plain(&run)));
 
@@ -84,7 +84,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     // Keep the stage after a broken connection, such as from a suspended laptop, so that the user's
     // work is not lost.
     if args.keep || exit.is_err() {
-        env.printer.next(&format!("runyard shell {run}"));
+        env.printer.suggest_command(&format!("runyard shell {run}"));
     } else {
         cancel_or_warn(&client, env, &run).await;
     }

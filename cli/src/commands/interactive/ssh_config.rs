@@ -95,8 +95,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         escape_percent(&key.display().to_string()),
         escape_percent(&proxy),
     );
-    env.printer.data(entry.as_bytes())?;
-    env.printer.next(&format!("ssh {host}"));
+    env.printer.write_stdout(entry.as_bytes())?;
+    env.printer.suggest_command(&format!("ssh {host}"));
     Ok(ExitOutcome::OK)
 }
 

@@ -56,7 +56,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let client = match &args.verb {
         DeployCommand::Ls
         | DeployCommand::Get { .. }
-        | DeployCommand::Keys(keys::KeysCommand::Ls { .. }) => env.reader().await?,
+        | DeployCommand::Keys(keys::KeysCommand::Ls { .. }) => env.read_only_client().await?,
         _ => env.client().await?,
     };
 
@@ -90,8 +90,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 .await?;
 
             env.printer.note(&format!("removed {name}; in-flight requests will complete"));
-            env.printer.answer(&json!({ "deployment": name, "removed": true }))?;
-            env.printer.next("runyard deploy ls");
+            env.printer.show_if_structured(&json!({ "deployment": name, "removed": true }))?;
+            env.printer.suggest_command("runyard deploy ls");
         }
     }
     Ok(ExitOutcome::OK)

@@ -6,7 +6,8 @@ mod diff_view;
 use runyard_client::{Client, CommandContext, gate_exit};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, escape_markdown, fitted, glyph, json_of, plain,
+    Cell, Column, Printable, RenderOptions, Table, escape_markdown, glyph, json_of, plain,
+    wrap_with_indent,
 };
 use runyard_proto::v1;
 use serde_json::Value;
@@ -48,13 +49,13 @@ struct GateDecisionArgs {
 /// Runs a `runyard gate` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
-        GateCommand::Show { .. } | GateCommand::Diff(_) => env.reader().await?,
+        GateCommand::Show { .. } | GateCommand::Diff(_) => env.read_only_client().await?,
         GateCommand::Approve(_) | GateCommand::Reject(_) => env.client().await?,
     };
 
     match args.verb {
         GateCommand::Show { name } => {
-            let target = client.target(&name).await?.key();
+            let target = client.resolve_target(&name).await?.key();
             let gate = client.gate(&target).await?;
             let exit = gate_exit(&gate);
             env.printer.show(&GateOutput(gate))?;
@@ -79,7 +80,7 @@ async fn decide(
         );
     }
 
-    let target = client.target(&decision.name).await?.key();
+    let target = client.resolve_target(&decision.name).await?.key();
     let request = v1::DecideGateRequest {
         project: client.project.clone(),
         target: target.clone(),
@@ -99,7 +100,7 @@ async fn decide(
     if env.printer.is_structured_format() {
         env.printer.show(&GateOutput(gate))?;
     }
-    env.printer.next(&format!("runyard gate show {target}"));
+    env.printer.suggest_command(&format!("runyard gate show {target}"));
     Ok(ExitOutcome::OK)
 }
 
@@ -171,22 +172,27 @@ impl Printable for GateOutput {
         if !reason.is_empty() && !is_summary {
             out.push_str(&format!(" ({})", plain(reason)));
         }
-        out = fitted(&out, options.width);
+        out = wrap_with_indent(&out, options.width);
         if is_summary {
             for line in reason.lines() {
-                out.push_str(&fitted(&format!("  {}", plain(line)), options.width));
+                out.push_str(&wrap_with_indent(&format!("  {}", plain(line)), options.width));
             }
         }
 
         if let Some(cause) = self.skipped_promotion().filter(|cause| !gate.reason.contains(cause)) {
-            out.push_str(&fitted(&format!("promotion skipped: {}", plain(cause)), options.width));
+            out.push_str(&wrap_with_indent(
+                &format!("promotion skipped: {}", plain(cause)),
+                options.width,
+            ));
         }
         for (label, text) in self.policy_notes().filter(|(_, text)| !gate.reason.contains(text)) {
-            out.push_str(&fitted(&format!("{label}: {}", plain(text)), options.width));
+            out.push_str(&wrap_with_indent(&format!("{label}: {}", plain(text)), options.width));
         }
         if !gate.text.is_empty() {
             out.push('\n');
-            gate.text.lines().for_each(|line| out.push_str(&fitted(&plain(line), options.width)));
+            gate.text
+                .lines()
+                .for_each(|line| out.push_str(&wrap_with_indent(&plain(line), options.width)));
         }
         Some(out)
     }

@@ -28,7 +28,7 @@ pub(crate) struct Args {
 
 /// Runs `runyard lineage`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let client = env.reader().await?;
+    let client = env.read_only_client().await?;
     let request = v1::TraceRequest {
         project: client.project.clone(),
         reference: args.reference,

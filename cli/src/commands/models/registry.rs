@@ -64,13 +64,13 @@ enum ModelsCommand {
 /// Runs a `runyard models` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
-        ModelsCommand::Ls => env.printer.show(&list(&env.reader().await?).await?)?,
+        ModelsCommand::Ls => env.printer.show(&list(&env.read_only_client().await?).await?)?,
         ModelsCommand::Get { name } => {
-            env.printer.show(&*view(&env.reader().await?, &name).await?)?
+            env.printer.show(&*fetch_view(&env.read_only_client().await?, &name).await?)?
         }
         ModelsCommand::Add(args) => versions::add(args, env).await?,
         ModelsCommand::Pull { name, flags } => {
-            let client = env.reader().await?;
+            let client = env.read_only_client().await?;
             let model = get_version(&client, &name).await?;
             let v1::ModelVersion { version, root, .. } = &model.versions[0];
             let version = PulledVersion { name: &model.name, number: *version, root, in_place: "" };
@@ -104,9 +104,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
             if version.is_some() && is_followed(&client, model, alias).await {
                 env.printer.note("a deployment follows this alias, after approval if it needs one");
-                env.printer.next(&format!("runyard releases {model}"));
+                env.printer.suggest_command(&format!("runyard releases {model}"));
             } else {
-                env.printer.next(&format!("runyard models get {model}"));
+                env.printer.suggest_command(&format!("runyard models get {model}"));
             }
         }
     }
@@ -146,29 +146,29 @@ async fn list(client: &Client) -> Result<IndexedList<v1::Model>> {
 }
 
 /// Fetches `NAME` with all its versions, or `NAME@VERSION` with that one.
-pub(crate) async fn view(client: &Client, text: &str) -> Result<Box<dyn Printable>> {
+pub(crate) async fn fetch_view(client: &Client, text: &str) -> Result<Box<dyn Printable>> {
     if text.contains('@') {
         let reference =
             text.parse::<ModelRef>().map_err(|error| CliError::usage(error.to_string()))?;
         let model = get_version(client, &reference).await?;
-        let releases = releases::of_model(client, &model.name).await;
+        let releases = releases::list_for_model(client, &model.name).await;
         return Ok(Box::new(ModelVersionView(ModelView(model, releases))));
     }
 
     let name = text.strip_prefix("model://").unwrap_or(text);
-    let mut model = page(client, name, "", 0).await?;
+    let mut model = fetch_page(client, name, "", 0).await?;
     while model.next_before > 0 {
-        let mut older = page(client, name, "", model.next_before).await?;
+        let mut older = fetch_page(client, name, "", model.next_before).await?;
         older.versions.append(&mut model.versions);
         (model.versions, model.next_before) = (older.versions, older.next_before);
     }
-    Ok(Box::new(ModelView(model, releases::of_model(client, name).await)))
+    Ok(Box::new(ModelView(model, releases::list_for_model(client, name).await)))
 }
 
 /// Fetches a model with exactly the one version that `reference` selects.
 async fn get_version(client: &Client, reference: &ModelRef) -> Result<v1::Model> {
     let (name, selector) = (reference.name.as_str(), selector(reference));
-    let mut model = page(client, name, &selector, 0).await?;
+    let mut model = fetch_page(client, name, &selector, 0).await?;
 
     // A coordinator of release 0.1.0 ignores the selector.
     let aliased = model.aliases.iter().find(|alias| alias.name == selector);
@@ -190,7 +190,7 @@ fn selector(reference: &ModelRef) -> String {
     }
 }
 
-pub(super) async fn page(
+pub(super) async fn fetch_page(
     client: &Client,
     name: &str,
     selector: &str,

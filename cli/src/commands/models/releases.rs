@@ -21,7 +21,7 @@ pub(crate) struct Args {
 
 /// Runs `runyard releases`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let client = env.reader().await?;
+    let client = env.read_only_client().await?;
     let request = v1::ListReleasesRequest {
         project: client.project.clone(),
         name: args.name,
@@ -40,7 +40,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// Fetches a model's releases, newest first, to annotate other output. Returns none on an error,
 /// which a cluster before state version 5 always gives.
-pub(super) async fn of_model(client: &Client, name: &str) -> Vec<v1::Release> {
+pub(super) async fn list_for_model(client: &Client, name: &str) -> Vec<v1::Release> {
     let (project, name, kind) = (client.project.clone(), name.to_owned(), "model".to_owned());
     let history = list(client, v1::ListReleasesRequest { project, name, kind, limit: 0 }).await;
     history.map(|history| history.items).unwrap_or_default()
@@ -71,14 +71,14 @@ impl Printable for ReleaseHistory {
 
     fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
-            Column::whole("WHEN"),
+            Column::untruncated("WHEN"),
             Column::new("MODEL"),
             Column::new("BY"),
             Column::new("COMMIT"),
             Column::new("DATA"),
             Column::new("VERDICT"),
             Column::new("APPROVER"),
-            Column::whole("OUTCOME"),
+            Column::untruncated("OUTCOME"),
             Column::new("REASON"),
             Column::wide("ALIAS"),
             Column::wide("REVISIONS"),

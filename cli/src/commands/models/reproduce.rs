@@ -9,7 +9,7 @@ use runyard_output::{Cell, Column, Printable, Progress, RenderOptions, Table, js
 use runyard_proto::v1;
 use serde_json::Value;
 
-use crate::commands::runs::run::{AttachOutcome, attached};
+use crate::commands::runs::run::{AttachOutcome, follow_until_detached};
 use crate::commands::runs::watch::follow;
 use crate::commands::value_parsers::parse_duration;
 
@@ -35,23 +35,23 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let run = if is_version {
         start(&client, env, &args).await?
     } else {
-        let run = client.target(&args.reference).await?.run;
+        let run = client.resolve_target(&args.reference).await?.run;
         // Refuses any other run at once, instead of after waiting for it.
         compare(&client, &run).await?;
         run
     };
 
     if args.detach {
-        env.printer.next(&format!("runyard reproduce {run}"));
+        env.printer.suggest_command(&format!("runyard reproduce {run}"));
         return Ok(ExitOutcome::OK);
     }
 
     let progress = Progress::new(&env.printer);
     let watching = follow(&client, &progress, &run, |_| Ok(false));
     if let AttachOutcome::Detached(exit) =
-        attached(env, &progress, &run, args.timeout, watching).await?
+        follow_until_detached(env, &progress, &run, args.timeout, watching).await?
     {
-        env.printer.next(&format!("runyard reproduce {run}"));
+        env.printer.suggest_command(&format!("runyard reproduce {run}"));
         return Ok(exit);
     }
 
@@ -88,9 +88,9 @@ async fn start(client: &Client, env: &CommandContext, args: &Args) -> Result<Str
         stages.join(", ")
     )));
     if args.detach && env.printer.is_structured_format() {
-        env.printer.answer(&json_of("ReproduceResponse", &started)?)?;
+        env.printer.show_if_structured(&json_of("ReproduceResponse", &started)?)?;
     } else if args.detach {
-        env.printer.data(format!("{}\n", plain(run)).as_bytes())?;
+        env.printer.write_stdout(format!("{}\n", plain(run)).as_bytes())?;
     }
     Ok(started.run)
 }

@@ -11,7 +11,7 @@ use runyard_evaluation::results::{
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, count, number, plain};
 use serde_json::{Value, json};
 
-use crate::commands::inspect::describe::fields;
+use crate::commands::inspect::describe::format_fields;
 
 /// Arguments of `runyard results`.
 #[derive(Debug, clap::Args)]
@@ -241,7 +241,7 @@ impl Printable for ResultsCheckView {
             }
         });
 
-        let header = fields(&[
+        let header = format_fields(&[
             (
                 "examples",
                 format!(

@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if env.printer.is_structured_format() {
         env.printer.show(&DeploymentView(deployment))?;
     }
-    env.printer.next(&format!("runyard deploy get {}", args.name));
+    env.printer.suggest_command(&format!("runyard deploy get {}", args.name));
     Ok(ExitOutcome::OK)
 }
 

@@ -18,7 +18,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let pages = runyard_pipeline::codes();
             let items: Vec<Value> =
                 pages.iter().filter_map(|code| page_json(code.as_str())).collect();
-            env.printer.answer(&json!({ "index": 0, "items": items }))?;
+            env.printer.show_if_structured(&json!({ "index": 0, "items": items }))?;
             return Ok(ExitOutcome::OK);
         }
 
@@ -27,17 +27,17 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             .filter_map(|code| runyard_pipeline::explain(code.as_str()))
             .filter_map(|page| Some(format!("{}\n", page.lines().next()?.trim_start_matches("# "))))
             .collect();
-        env.printer.data(list.as_bytes())?;
+        env.printer.write_stdout(list.as_bytes())?;
         return Ok(ExitOutcome::OK);
     };
 
     match runyard_pipeline::explain(&code) {
         Some(_) if env.printer.is_structured_format() => {
-            env.printer.answer(&page_json(&code).unwrap_or_default())?;
+            env.printer.show_if_structured(&page_json(&code).unwrap_or_default())?;
             Ok(ExitOutcome::OK)
         }
         Some(page) => {
-            env.printer.data(format!("{}\n", page.trim_end()).as_bytes())?;
+            env.printer.write_stdout(format!("{}\n", page.trim_end()).as_bytes())?;
             Ok(ExitOutcome::OK)
         }
         None => Err(CliError::not_found(format!("unknown diagnostic code `{code}`"))

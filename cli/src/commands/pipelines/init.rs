@@ -62,7 +62,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let is_complete = generated.gaps.is_empty();
 
     if args.dry_run && !env.printer.is_structured_format() {
-        env.printer.data(generated.text.as_bytes())?;
+        env.printer.write_stdout(generated.text.as_bytes())?;
     }
     if !args.dry_run {
         files::write_file_atomically(&file, &generated.text, 0o644)?;
@@ -80,7 +80,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     let gap_json =
         |gap: &PipelineGap| serde_json::json!({ "stage": gap.stage, "message": gap.message });
-    env.printer.answer(&serde_json::json!({
+    env.printer.show_if_structured(&serde_json::json!({
         "file": file.display().to_string(),
         "text": generated.text,
         "notes": generated.notes,
@@ -98,8 +98,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.note(&format!("  found {} ({options})", script.path));
     }
     for data in &generated.data {
-        let link =
-            data.link.as_ref().map(|link| format!(", a symlink to {link}")).unwrap_or_default();
+        let link = data
+            .link_target
+            .as_ref()
+            .map(|link| format!(", a symlink to {link}"))
+            .unwrap_or_default();
         let size = runyard_output::bytes(data.bytes);
         env.printer.note(&plain(&format!("  found data {} ({size}{link})", data.path)));
     }
@@ -108,7 +111,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     if is_complete {
-        env.printer.next("runyard validate && runyard run");
+        env.printer.suggest_command("runyard validate && runyard run");
         return Ok(ExitOutcome::OK);
     }
 
@@ -118,7 +121,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let stage = gap.stage.as_ref().map(|stage| format!("{stage}: ")).unwrap_or_default();
         env.printer.warn(&plain(&format!("  - {stage}{}", gap.message)));
     }
-    env.printer.next("fill in the gaps, then: runyard validate && runyard run");
+    env.printer.suggest_command("fill in the gaps, then: runyard validate && runyard run");
     Ok(if args.strict { ExitOutcome::of(CliErrorKind::Usage) } else { ExitOutcome::OK })
 }
 

@@ -49,7 +49,7 @@ impl PipelineFile {
 
     /// Returns the command line that runs `verb` on this file. It includes `-f` unless the file
     /// would be found by default.
-    pub(crate) fn next(&self, verb: &str) -> String {
+    pub(crate) fn command_line(&self, verb: &str) -> String {
         let mut parents =
             self.path.ancestors().skip(1).take_while(|path| !path.as_os_str().is_empty());
         let is_default_file =

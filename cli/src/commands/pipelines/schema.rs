@@ -10,6 +10,6 @@ pub(crate) struct Args {}
 /// Runs `runyard schema`.
 pub(crate) async fn run(_args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let schema = runyard_pipeline::schema();
-    env.printer.data(format!("{schema:#}\n").as_bytes())?;
+    env.printer.write_stdout(format!("{schema:#}\n").as_bytes())?;
     Ok(ExitOutcome::OK)
 }

@@ -62,7 +62,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         _ if format == DiagnosticFormat::Json && !version_1_warnings.is_empty() => {
             let mut document = pipeline_file::json_list(&findings);
             document["version_warnings"] = serde_json::json!(version_1_warnings);
-            env.printer.data(format!("{document:#}\n").as_bytes())?;
+            env.printer.write_stdout(format!("{document:#}\n").as_bytes())?;
             file.reject_missing_files(&findings)?;
         }
         _ => {
@@ -74,7 +74,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     // These go to stderr in every format: the files next to the pipeline differ between checkouts,
     // and a file that earlier releases found clean must keep its empty `items`.
-    let mut advisories = snapshot_warnings(&file, &[], &file.next("validate --upgrade"));
+    let mut advisories = snapshot_warnings(&file, &[], &file.command_line("validate --upgrade"));
     advisories.extend(ungated_deploy_warnings(&file.pipeline, &[]));
     for warning in &advisories {
         env.printer.warn(&format!("warning: {}", plain(warning)));
@@ -89,7 +89,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let stages = count(file.pipeline.stages.len() as u64, "stage");
     let warnings = count((file_warnings + advisories.len()) as u64, "warning");
     env.printer.note(&format!("✓ {} is valid: {stages}, {warnings}", file.name()));
-    env.printer.next(&file.next(next_verb));
+    env.printer.suggest_command(&file.command_line(next_verb));
     Ok(ExitOutcome::OK)
 }
 
@@ -106,11 +106,11 @@ fn write_and_report(
         DiagnosticFormat::Json => {
             let mut document = pipeline_file::json_list(warnings);
             document["upgrade"] = upgrade.json(file);
-            env.printer.data(format!("{document:#}\n").as_bytes())
+            env.printer.write_stdout(format!("{document:#}\n").as_bytes())
         }
         DiagnosticFormat::Human => {
             file.report(env, format, warnings)?;
-            env.printer.data(upgrade.text(file).as_bytes())
+            env.printer.write_stdout(upgrade.text(file).as_bytes())
         }
         DiagnosticFormat::Github | DiagnosticFormat::Sarif => {
             env.printer.note(upgrade.text(file).trim_end());

@@ -48,11 +48,11 @@ enum ArtifactsCommand {
 
 /// Runs a `runyard artifacts` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let client = env.reader().await?;
+    let client = env.read_only_client().await?;
     match args.verb {
         ArtifactsCommand::Ls { target } => {
             let (name, output) = split_output(&target);
-            let target = client.target(name).await?;
+            let target = client.resolve_target(name).await?;
             let items = list_outputs(&client, &target).await?;
             let items = match output {
                 Some(output) => select_outputs(items, &target, &[output.to_owned()])?,
@@ -66,7 +66,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ArtifactsCommand::Get { target, outputs: mut names, into, force } => {
             let (name, output) = split_output(&target);
             names.extend(output.map(str::to_owned));
-            let target = client.target(name).await?;
+            let target = client.resolve_target(name).await?;
             let chosen = select_outputs(list_outputs(&client, &target).await?, &target, &names)?;
             if let Some(message) = expiry_message(&chosen) {
                 let help =
@@ -89,7 +89,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     count(item.output.files, "file")
                 ));
                 if !env.printer.is_machine_readable() {
-                    env.printer.data(format!("{}\n", destination.display()).as_bytes())?;
+                    env.printer.write_stdout(format!("{}\n", destination.display()).as_bytes())?;
                 }
                 fetched.push(json!({
                     "task": item.task,
@@ -98,7 +98,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     "path": destination.display().to_string(),
                 }));
             }
-            env.printer.answer(&json!({ "index": 0, "items": fetched }))?;
+            env.printer.show_if_structured(&json!({ "index": 0, "items": fetched }))?;
         }
     }
     Ok(ExitOutcome::OK)
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn missing_output_error_lists_available_outputs() {
-        let target = RunTarget { run: "d-1".into(), rest: "train".into() };
+        let target = RunTarget { run: "d-1".into(), subpath: "train".into() };
         let items = || vec![item("d-1/train", "", "model"), item("d-1/train", "", "log")];
         let chosen = select_outputs(items(), &target, &["log".into()]).expect("is there");
         assert_eq!(chosen.len(), 1);

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 /// Calls `action` on each named run and prints the results as structured output. `verb` names the
 /// command in hints. A failure does not stop the remaining runs: every error is printed, and the
 /// last one determines the exit code.
-pub(super) async fn each(
+pub(super) async fn for_each_run(
     env: &CommandContext,
     client: &Client,
     names: &[String],
@@ -18,8 +18,8 @@ pub(super) async fn each(
     let mut results = Vec::new();
     for name in names {
         let attempt = async {
-            let target = client.target(name).await?;
-            if !target.rest.is_empty() {
+            let target = client.resolve_target(name).await?;
+            if !target.subpath.is_empty() {
                 return Err(CliError::usage(format!("`{name}` is only part of a run")).help(
                     format!("this command applies to whole runs: `runyard {verb} {}`", target.run),
                 ));
@@ -37,7 +37,7 @@ pub(super) async fn each(
     }
 
     if last_error.is_none() || !results.is_empty() {
-        env.printer.answer(&json!({ "index": 0, "items": results }))?;
+        env.printer.show_if_structured(&json!({ "index": 0, "items": results }))?;
     }
     last_error.map_or(Ok(ExitOutcome::OK), Err)
 }

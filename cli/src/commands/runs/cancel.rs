@@ -42,8 +42,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             count => format!("stopping {count} running attempts"),
         };
         env.printer.note(&format!("cancelled {run}; {stop_note}"));
-        env.printer.next(&format!("runyard describe {run}"));
+        env.printer.suggest_command(&format!("runyard describe {run}"));
         Ok(json!({ "run": run, "stopped": response.stopped }))
     };
-    batch::each(env, &client, &names, "cancel", cancel).await
+    batch::for_each_run(env, &client, &names, "cancel", cancel).await
 }

@@ -37,7 +37,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let mut targets = Vec::new();
     for name in stdin::names(&args.targets)? {
         let is_mlflow_id = name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-        targets.push(if is_mlflow_id { name } else { client.target(&name).await?.key() });
+        targets.push(if is_mlflow_id { name } else { client.resolve_target(&name).await?.key() });
     }
 
     let request = v1::CompareRunsRequest {

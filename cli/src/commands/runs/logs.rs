@@ -6,7 +6,7 @@ mod tail;
 pub(crate) use lines::LogFormatter;
 pub(crate) use tail::TailFilter;
 
-use runyard_client::{Client, CommandContext, RunTarget, RunUpdate, waits};
+use runyard_client::{Client, CommandContext, RunTarget, RunUpdate, is_run_waiting};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::{StreamingList, glyph, json_of, plain};
 use runyard_proto::v1;
@@ -89,13 +89,13 @@ impl Args {
 /// Runs `runyard logs`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     // With an explicit `--follow`, wait for a leader rather than fall back to a stale read.
-    let client = if args.follow { env.client().await? } else { env.reader().await? };
+    let client = if args.follow { env.client().await? } else { env.read_only_client().await? };
     let name = stdin::name(&args.target)?;
     // Neither a deployment's replica nor a node belongs to a run.
     let target = match name.split_once('@') {
         _ if args.system => None,
         Some((deployment, _)) if !deployment.is_empty() => None,
-        _ => Some(client.target(&name).await?),
+        _ => Some(client.resolve_target(&name).await?),
     };
 
     let attempt = match (&target, args.previous) {
@@ -106,7 +106,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         (_, false) => args.attempt.unwrap_or(0),
     };
     let since_ms = match &args.since {
-        Some(text) => past("--since", text, env.printer.look().now_ms)?,
+        Some(text) => parse_past_time("--since", text, env.printer.render_options().now_ms)?,
         None => 0,
     };
 
@@ -131,7 +131,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if let Some(target) = &target {
         let run = client.run(&target.run).await?;
         check_target_has_log(&run, target)?;
-        waiting_run = (follow && waits(&run)).then(|| target.run.clone());
+        waiting_run = (follow && is_run_waiting(&run)).then(|| target.run.clone());
         let is_target = |stage: &&v1::Stage| Some(stage.name.as_str()) == target.stage();
         if let Some(stage) = run.stages.iter().find(is_target)
             && follow
@@ -142,10 +142,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.note(&format!("{} {name} is waiting for {needs}", glyph(&stage.state)));
         }
         // Settle the prefixes before the first line, so that all lines have the same layout.
-        formatter.expect(&run, Some(target));
+        formatter.fit_prefixes_to(&run, Some(target));
     }
 
-    let mut items = env.printer.items();
+    let mut items = env.printer.streaming_list();
     let exit = tokio::select! {
         printed = print(&client, env, request, formatter, &mut items) => {
             printed?;
@@ -155,7 +155,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         // Cancel-safe: reading logs changes nothing.
         _ = tokio::signal::ctrl_c() => ExitOutcome::of(CliErrorKind::Interrupted),
     };
-    env.printer.data(items.end().as_bytes())?;
+    env.printer.write_stdout(items.end().as_bytes())?;
     Ok(exit)
 }
 
@@ -183,15 +183,15 @@ async fn print_wait_reasons(
         let mut last_line = String::new();
         while let Some(Ok(update)) = updates.next().await {
             match update {
-                RunUpdate::Waits(explanation) => {
-                    let (stage, reason) = runyard_output::waits(&explanation);
+                RunUpdate::WaitReason(explanation) => {
+                    let (stage, reason) = runyard_output::describe_wait(&explanation);
                     let line = format!("{} {stage}: {reason}", glyph("queued"));
                     if line != last_line {
                         env.printer.note(&line);
                         last_line = line;
                     }
                 }
-                RunUpdate::Run(run) if !waits(&run) => break,
+                RunUpdate::Run(run) if !is_run_waiting(&run) => break,
                 RunUpdate::Run(_) | RunUpdate::Log(_) => {}
             }
         }
@@ -247,7 +247,7 @@ async fn print(
         };
         match next? {
             Some(record) => print_record(env, &mut formatter, items, &record, node.as_deref())?,
-            None => return env.printer.data(&formatter.finish()),
+            None => return env.printer.write_stdout(&formatter.finish()),
         }
     }
 }
@@ -260,12 +260,12 @@ fn print_record(
     node: Option<&str>,
 ) -> Result<()> {
     if node.is_some_and(|node| node != record.worker) {
-        formatter.named();
+        formatter.always_prefix();
     }
-    if items.wanted() {
-        env.printer.data(items.item(&json_of("LogRecord", record)?)?.as_bytes())
+    if items.is_structured() {
+        env.printer.write_stdout(items.item(&json_of("LogRecord", record)?)?.as_bytes())
     } else {
-        env.printer.data(&formatter.push(record))
+        env.printer.write_stdout(&formatter.push(record))
     }
 }
 
@@ -288,7 +288,7 @@ async fn previous_attempt(client: &Client, target: &RunTarget) -> Result<u32> {
 
 /// Parses the value of `flag`, a duration ago (`10m`) or a timestamp, into milliseconds since the
 /// Unix epoch. Never returns 0, which means "not set" in requests.
-pub(crate) fn past(flag: &str, text: &str, now_ms: u64) -> Result<u64> {
+pub(crate) fn parse_past_time(flag: &str, text: &str, now_ms: u64) -> Result<u64> {
     if let Ok(ago) = DurationMs::parse(text) {
         return Ok(now_ms.saturating_sub(ago.get()).max(1));
     }
@@ -316,7 +316,7 @@ mod tests {
         let stages = vec![stage("train", "task"), stage("gate", "gate")];
         let run = v1::Run { stages, ..Default::default() };
         let of = |rest: &str| {
-            check_target_has_log(&run, &RunTarget { run: "d-1".into(), rest: rest.into() })
+            check_target_has_log(&run, &RunTarget { run: "d-1".into(), subpath: rest.into() })
         };
         assert!(of("").is_ok() && of("train").is_ok());
         let refused = of("gate").expect_err("it writes nothing").render();
@@ -325,7 +325,7 @@ mod tests {
 
     #[test]
     fn since_takes_durations_and_instants() {
-        let since = |text, now_ms| past("--since", text, now_ms);
+        let since = |text, now_ms| parse_past_time("--since", text, now_ms);
         assert_eq!(since("10m", 1_000_000).expect("parses"), 400_000);
         assert_eq!(since("1h", 1_000).expect("parses"), 1, "never zero, which means all");
         assert_eq!(since("1970-01-01T00:00:02Z", 9).expect("parses"), 2_000);

@@ -50,12 +50,12 @@ const POINTS_ALL: u32 = 1_000_000;
 /// Runs `runyard metrics`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     if args.watch {
-        env.printer.may_repeat()?;
+        env.printer.check_watch_format()?;
     }
-    let client = if args.watch { env.client().await? } else { env.reader().await? };
+    let client = if args.watch { env.client().await? } else { env.read_only_client().await? };
     let target = match (&args.verb, &args.target) {
         (Some(MetricsCommand::Diff(args)), _) => return diff::run(args, &client, env).await,
-        (None, target) => client.target(target.as_deref().unwrap_or_default()).await?.key(),
+        (None, target) => client.resolve_target(target.as_deref().unwrap_or_default()).await?.key(),
     };
     let points = args.points.unwrap_or(if env.printer.is_machine_readable() {
         POINTS_ALL
@@ -80,7 +80,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
 
         if args.watch && env.printer.stdout_tty && !env.printer.is_machine_readable() {
-            env.printer.data(b"\x1b[H\x1b[J")?;
+            env.printer.write_stdout(b"\x1b[H\x1b[J")?;
         }
         let csv = env.printer.format == Some(OutputFormat::Csv);
         if args.gpu {

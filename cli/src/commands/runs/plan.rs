@@ -9,7 +9,7 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-use super::run::{RunSourceArgs, UploadEstimate, planned};
+use super::run::{RunSourceArgs, UploadEstimate, prepare_plan};
 
 /// Arguments of `runyard plan`.
 #[derive(Debug, clap::Args)]
@@ -23,7 +23,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let file = args.source.load(env)?;
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
-    let (request, estimate) = planned(&client, env, &progress, &file, &args.source).await?;
+    let (request, estimate) = prepare_plan(&client, env, &progress, &file, &args.source).await?;
     progress.clear();
 
     let plan = retry(|| {
@@ -36,7 +36,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.warn(&format!("warning: {}", plain(warning)));
     }
     env.printer.show(&PlanView { response: plan, estimate })?;
-    env.printer.next(&file.next("run"));
+    env.printer.suggest_command(&file.command_line("run"));
     Ok(ExitOutcome::OK)
 }
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, plain, stages_awaiting_approval, sweep_words,
+    Cell, Column, Printable, RenderOptions, Table, describe_sweep_progress, plain,
+    stages_awaiting_approval,
 };
 use runyard_proto::v1;
 use serde_json::Value;
@@ -34,17 +35,17 @@ pub(crate) struct Args {
 /// Runs `runyard ps`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     if args.watch {
-        env.printer.may_repeat()?;
+        env.printer.check_watch_format()?;
     }
 
     // With `--watch`, wait for a leader rather than fall back to a stale read. Only the leader
     // can search.
     let needs_leader = args.watch || args.search.is_given();
-    let client = if needs_leader { env.client().await? } else { env.reader().await? };
+    let client = if needs_leader { env.client().await? } else { env.read_only_client().await? };
     let show = |runs: &dyn Printable| {
         if args.watch && env.printer.stdout_tty && !env.printer.is_machine_readable() {
             // Move the cursor to the top left and clear the screen.
-            env.printer.data(b"\x1b[H\x1b[J")?;
+            env.printer.write_stdout(b"\x1b[H\x1b[J")?;
         }
         env.printer.show(runs)
     };
@@ -58,7 +59,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             }
             None
         } else {
-            let (index, items) = client.list(args.all, args.limit).await?;
+            let (index, items) = client.list_runs(args.all, args.limit).await?;
             let suggestion = next_command(&items);
             show(&RunList { list: IndexedList { index, items }, all: args.all })?;
             suggestion
@@ -68,7 +69,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             if let Some(suggestion) = suggestion
                 && !env.printer.is_machine_readable()
             {
-                env.printer.next(&suggestion);
+                env.printer.suggest_command(&suggestion);
             }
             return Ok(ExitOutcome::OK);
         }
@@ -144,7 +145,7 @@ fn run_table<'a>(
             Cell::new(format!("{ended_stages}/{}", run.stages.len())),
             Cell::age(options, run.created_ms),
             Cell::duration(options, run.started_ms, run.ended_ms),
-            Cell::new(crate::commands::inspect::describe::commit(&git)),
+            Cell::new(crate::commands::inspect::describe::short_commit(&git)),
             Cell::new(reason(run)),
             Cell::new(&git.branch),
             Cell::new(&run.principal),
@@ -158,7 +159,9 @@ fn run_table<'a>(
 fn reason(run: &v1::Run) -> String {
     let running = run.stages.iter().filter(|stage| stage.state == "running");
     let mut parts: Vec<String> = running
-        .filter_map(|stage| Some(format!("{}: {}", stage.name, sweep_words(stage.sweep.as_ref()?))))
+        .filter_map(|stage| {
+            Some(format!("{}: {}", stage.name, describe_sweep_progress(stage.sweep.as_ref()?)))
+        })
         .collect();
     parts.extend(Some(run.reason.clone()).filter(|reason| !reason.is_empty()));
     parts.join("; ")

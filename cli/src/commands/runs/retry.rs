@@ -18,7 +18,7 @@ pub(crate) struct Args {
 /// Runs `runyard retry`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let target = client.target(&stdin::name(&args.target)?).await?;
+    let target = client.resolve_target(&stdin::name(&args.target)?).await?;
     let request = v1::RetryRequest {
         project: client.project.clone(),
         run: target.run.clone(),
@@ -33,21 +33,21 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     // Older coordinators do not return the run's name.
     let run = if response.run.is_empty() { target.run.clone() } else { response.run };
-    env.printer.answer(&json!({ "run": run, "tasks": response.tasks }))?;
+    env.printer.show_if_structured(&json!({ "run": run, "tasks": response.tasks }))?;
     if run != target.run {
         if !env.printer.is_structured_format() {
-            env.printer.data(format!("{}\n", runyard_output::plain(&run)).as_bytes())?;
+            env.printer.write_stdout(format!("{}\n", runyard_output::plain(&run)).as_bytes())?;
         }
         let archived = &target.run;
         env.printer.note(&format!("{archived} is archived and read-only, so it was resubmitted as {run}; tasks that succeeded are \
              restored from the cache"));
-        env.printer.next(&format!("runyard logs {run}"));
+        env.printer.suggest_command(&format!("runyard logs {run}"));
         return Ok(ExitOutcome::OK);
     }
 
     if !env.printer.is_structured_format() {
         for task in &response.tasks {
-            env.printer.data(format!("{}\n", runyard_output::plain(task)).as_bytes())?;
+            env.printer.write_stdout(format!("{}\n", runyard_output::plain(task)).as_bytes())?;
         }
     }
     if response.tasks.is_empty() {
@@ -55,7 +55,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     } else {
         env.printer
             .note("retrying with the original code; use `runyard run` to include later changes");
-        env.printer.next(&format!("runyard logs {}", target.run));
+        env.printer.suggest_command(&format!("runyard logs {}", target.run));
     }
     Ok(ExitOutcome::OK)
 }

@@ -38,5 +38,5 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.note(&format!("deleted {run}"));
         Ok(json!({ "run": run, "deleted": true }))
     };
-    batch::each(env, &client, &names, "rm", delete).await
+    batch::for_each_run(env, &client, &names, "rm", delete).await
 }

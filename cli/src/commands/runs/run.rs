@@ -15,16 +15,16 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, RunTarget, is_finished};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
-use runyard_output::{Progress, json_of, plain, remains};
+use runyard_output::{Progress, final_stage_summary, json_of, plain};
 use runyard_proto::v1;
 use ulid::Ulid;
 
 pub(crate) use adhoc::{pipeline_name_for_dir, shell_line};
-pub(crate) use attach::{AttachOutcome, attached};
+pub(crate) use attach::{AttachOutcome, follow_until_detached};
 use failure_logs::{failed_tasks, is_failed_sweep};
 pub(crate) use file_warnings::snapshot_warnings;
 pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
-pub(crate) use submission::{UploadEstimate, planned, submission};
+pub(crate) use submission::{UploadEstimate, prepare_plan, prepare_submission};
 
 use super::watch;
 use crate::commands::value_parsers::parse_duration;
@@ -94,26 +94,26 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if args.detach {
         progress.clear();
         if env.printer.is_structured_format() {
-            env.printer.answer(&json_of("SubmitResponse", &submitted)?)?;
+            env.printer.show_if_structured(&json_of("SubmitResponse", &submitted)?)?;
             return Ok(ExitOutcome::OK);
         }
-        env.printer.data(format!("{run}\n").as_bytes())?;
-        env.printer.next(&format!("runyard logs {run}"));
+        env.printer.write_stdout(format!("{run}\n").as_bytes())?;
+        env.printer.suggest_command(&format!("runyard logs {run}"));
         return Ok(ExitOutcome::OK);
     }
 
     if let Some(state) = &args.wait_for {
         if !env.printer.is_structured_format() {
-            env.printer.data(format!("{run}\n").as_bytes())?;
+            env.printer.write_stdout(format!("{run}\n").as_bytes())?;
         }
-        let target = RunTarget { run, rest: String::new() };
-        return watch::until(&client, env, &progress, &target, state, args.timeout).await;
+        let target = RunTarget { run, subpath: String::new() };
+        return watch::wait_for_state(&client, env, &progress, &target, state, args.timeout).await;
     }
 
     let shows_logs = !args.wait && !env.printer.is_machine_readable();
     let finished_run =
         match attach::attach(&client, env, &progress, &run, shows_logs, args.timeout).await? {
-            attach::AttachOutcome::Over(run) => *run,
+            attach::AttachOutcome::Completed(run) => *run,
             attach::AttachOutcome::Detached(exit) => return Ok(exit),
         };
     finish(&client, env, &progress, &args, finished_run).await
@@ -129,7 +129,7 @@ async fn submit(
     let mut uploads = 0;
     let (key, submitted) = loop {
         uploads += 1;
-        let mut request = submission(client, env, progress, file, &args.source).await?;
+        let mut request = prepare_submission(client, env, progress, file, &args.source).await?;
         if let Some(key) = &args.idempotency_key {
             request.idempotency_key = key.to_string();
         }
@@ -178,17 +178,17 @@ async fn finish(
             env.printer.note(&tail.text());
         }
 
-        let mut summary = attach::ended(&run);
+        let mut summary = attach::summary_line(&run);
         if progress.is_live() {
             // Without a live display, every state change has already been printed as a line.
-            summary.insert_str(0, &remains(&run, env.printer.stderr_width));
+            summary.insert_str(0, &final_stage_summary(&run, env.printer.stderr_width));
         }
         for warning in &run.alias_warnings {
             env.printer.warn(&format!("warning: {}", plain(warning)));
         }
         env.printer.note(&summary);
         for command in suggested_commands(&run) {
-            env.printer.next(&plain(&command));
+            env.printer.suggest_command(&plain(&command));
         }
     }
 

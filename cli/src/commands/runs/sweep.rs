@@ -4,7 +4,7 @@ mod view;
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{OutputFormat, count, json_of, plain, sweep_words};
+use runyard_output::{OutputFormat, count, describe_sweep_progress, json_of, plain};
 pub(crate) use view::SweepView;
 
 use crate::commands::stdin;
@@ -92,8 +92,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 async fn show(args: ShowArgs, env: &CommandContext) -> Result<()> {
-    let client = env.reader().await?;
-    let target = client.target(&stdin::name(&args.target)?).await?;
+    let client = env.read_only_client().await?;
+    let target = client.resolve_target(&stdin::name(&args.target)?).await?;
     let sweep = client.sweep(&target).await?;
 
     let is_for_people = match &env.printer.format {
@@ -107,42 +107,42 @@ async fn show(args: ShowArgs, env: &CommandContext) -> Result<()> {
     let name = plain(&sweep.name);
     env.printer.show(&SweepView::new(sweep, limit))?;
     if has_failures && !env.printer.is_machine_readable() {
-        env.printer.next(&format!("runyard logs {name} --failed"));
+        env.printer.suggest_command(&format!("runyard logs {name} --failed"));
     }
     Ok(())
 }
 
 async fn extend(args: ExtendArgs, env: &CommandContext) -> Result<()> {
     let client = env.client().await?;
-    let target = client.target(&stdin::name(&args.target)?).await?;
+    let target = client.resolve_target(&stdin::name(&args.target)?).await?;
     let (trials, gpu_ms) = (args.trials.unwrap_or(0), args.gpu_ms.unwrap_or(0));
     let response = client.extend_sweep(&target, trials, gpu_ms).await?;
-    env.printer.answer(&json_of("ExtendSweepResponse", &response)?)?;
+    env.printer.show_if_structured(&json_of("ExtendSweepResponse", &response)?)?;
 
     let name = plain(&response.sweep);
     let progress = response.progress.unwrap_or_default();
-    let summary = sweep_words(&progress);
+    let summary = describe_sweep_progress(&progress);
     let budget = progress.gpu_ms_budget.map(|ms| format!("; budget {}", view::gpu_hours(ms)));
     let budget = budget.unwrap_or_default();
     env.printer.note(&format!("extended {name}: {summary}{budget}"));
-    env.printer.next(&format!("runyard sweep show {name}"));
+    env.printer.suggest_command(&format!("runyard sweep show {name}"));
     Ok(())
 }
 
 async fn stop(args: StopArgs, env: &CommandContext) -> Result<()> {
     let client = env.client().await?;
-    let target = client.target(&stdin::name(&args.target)?).await?;
+    let target = client.resolve_target(&stdin::name(&args.target)?).await?;
     let response = client.stop_sweep(&target, args.now).await?;
-    env.printer.answer(&json_of("StopSweepResponse", &response)?)?;
+    env.printer.show_if_structured(&json_of("StopSweepResponse", &response)?)?;
 
     let name = plain(&response.sweep);
     let progress = response.progress.unwrap_or_default();
-    env.printer.note(&format!("stopped {name}: {}", sweep_words(&progress)));
+    env.printer.note(&format!("stopped {name}: {}", describe_sweep_progress(&progress)));
     if progress.running > 0 && !args.now {
         let running = count(progress.running.into(), "running trial");
         env.printer.note(&format!("{running} will finish first; add --now to cancel instead"));
     }
-    env.printer.next(&format!("runyard sweep show {name}"));
+    env.printer.suggest_command(&format!("runyard sweep show {name}"));
     Ok(())
 }
 

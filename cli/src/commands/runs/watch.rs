@@ -7,7 +7,7 @@ use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{Progress, glyph, plain};
 use runyard_proto::v1;
 
-use super::run::{AttachOutcome, attached};
+use super::run::{AttachOutcome, follow_until_detached};
 use crate::commands::stdin;
 use crate::commands::value_parsers::parse_duration;
 
@@ -44,17 +44,17 @@ pub(super) const STATES: [&str; 9] = [
 
 /// Returns the state of the run, stage or task that `target` names.
 fn state_of<'a>(run: &'a v1::Run, target: &RunTarget) -> Result<&'a str> {
-    if target.rest.is_empty() {
+    if target.subpath.is_empty() {
         return Ok(&run.state);
     }
 
-    let stage = run.stages.iter().find(|stage| stage.name == target.rest);
+    let stage = run.stages.iter().find(|stage| stage.name == target.subpath);
     let task =
         run.stages.iter().flat_map(|stage| &stage.tasks).find(|task| task.key == target.key());
     stage.map(|stage| stage.state.as_str()).or(task.map(|task| task.state.as_str())).ok_or_else(
         || {
             let stages: Vec<&str> = run.stages.iter().map(|stage| stage.name.as_str()).collect();
-            CliError::not_found(format!("{} has no stage or task `{}`", run.name, target.rest))
+            CliError::not_found(format!("{} has no stage or task `{}`", run.name, target.subpath))
                 .help(format!("available stages: {}", stages.join(", ")))
         },
     )
@@ -69,35 +69,36 @@ fn has_reached(state: &str, target_state: &str) -> bool {
         (Some(state), Some(target_state)) => state > target_state,
         // Success implies all earlier states, even if they passed between two updates.
         (None, Some(_)) => state == "succeeded",
-        (None, None) => target_state == "ended" && ended(state),
+        (None, None) => target_state == "ended" && has_ended(state),
         (Some(_), None) => false,
     }
 }
 
-pub(crate) fn ended(state: &str) -> bool {
+pub(crate) fn has_ended(state: &str) -> bool {
     is_finished(state) || state == "skipped"
 }
 
 /// Runs `runyard watch`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let target = client.target(&stdin::name(&args.run)?).await?;
+    let target = client.resolve_target(&stdin::name(&args.run)?).await?;
     let run = target.run.clone();
     let progress = Progress::new(&env.printer);
     if let Some(target_state) = &args.wait_for {
-        return until(&client, env, &progress, &target, target_state, args.timeout).await;
+        return wait_for_state(&client, env, &progress, &target, target_state, args.timeout).await;
     }
-    if !target.rest.is_empty() {
+    if !target.subpath.is_empty() {
         return Err(CliError::usage(format!("`{}` is only part of a run", target.key()))
             .help(format!("use `runyard watch {run}` to watch the whole run, or --wait-for STATE to wait for a stage \
                  or task")));
     }
 
     let watching = follow(&client, &progress, &run, |_| Ok(false));
-    let finished_run = match attached(env, &progress, &run, args.timeout, watching).await? {
-        AttachOutcome::Over(run) => *run,
-        AttachOutcome::Detached(exit) => return Ok(exit),
-    };
+    let finished_run =
+        match follow_until_detached(env, &progress, &run, args.timeout, watching).await? {
+            AttachOutcome::Completed(run) => *run,
+            AttachOutcome::Detached(exit) => return Ok(exit),
+        };
 
     env.printer.show(&crate::commands::inspect::describe::RunView::new(finished_run.clone()))?;
     if args.exit_status
@@ -109,7 +110,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 /// Waits until a run, stage or task reaches `target_state`. Fails if it finishes without doing so.
-pub(super) async fn until(
+pub(super) async fn wait_for_state(
     client: &Client,
     env: &CommandContext,
     progress: &Progress,
@@ -119,16 +120,16 @@ pub(super) async fn until(
 ) -> Result<ExitOutcome> {
     let should_stop = |current: &v1::Run| {
         let state = state_of(current, target)?;
-        Ok(has_reached(state, target_state) || ended(state))
+        Ok(has_reached(state, target_state) || has_ended(state))
     };
     let waiting = follow(client, progress, &target.run, should_stop);
-    let latest = match attached(env, progress, &target.run, timeout, waiting).await? {
-        AttachOutcome::Over(run) => *run,
+    let latest = match follow_until_detached(env, progress, &target.run, timeout, waiting).await? {
+        AttachOutcome::Completed(run) => *run,
         AttachOutcome::Detached(exit) => return Ok(exit),
     };
 
     let (key, state) = (target.key(), state_of(&latest, target)?);
-    env.printer.answer(&serde_json::json!({ "name": key, "state": state }))?;
+    env.printer.show_if_structured(&serde_json::json!({ "name": key, "state": state }))?;
     if has_reached(state, target_state) {
         env.printer.note(&format!("{} {key} is {}", glyph(state), plain(state)));
         Ok(ExitOutcome::OK)
@@ -147,9 +148,9 @@ pub(crate) async fn follow(
     run: &str,
     should_stop: impl Fn(&v1::Run) -> Result<bool>,
 ) -> Result<v1::Run> {
-    let mut stages = progress.stages();
+    let mut stages = progress.stage_bars();
     let mut updates = client.follow_state(run);
-    while let Some(update) = stages.until(updates.next()).await {
+    while let Some(update) = stages.redraw_until(updates.next()).await {
         match update? {
             RunUpdate::Run(current) => {
                 stages.update(&current);
@@ -157,7 +158,7 @@ pub(crate) async fn follow(
                     return Ok(*current);
                 }
             }
-            RunUpdate::Waits(explanation) => stages.waits(&explanation),
+            RunUpdate::WaitReason(explanation) => stages.show_wait_reason(&explanation),
             RunUpdate::Log(_) => {}
         }
     }
@@ -206,7 +207,8 @@ mod tests {
             ..Default::default()
         };
         let of = |rest: &str| {
-            state_of(&run, &RunTarget { run: "d-1".into(), rest: rest.into() }).map(str::to_owned)
+            state_of(&run, &RunTarget { run: "d-1".into(), subpath: rest.into() })
+                .map(str::to_owned)
         };
         assert_eq!(of("train").expect("a stage"), "running");
         assert_eq!(of("train[1]").expect("a task"), "queued");

@@ -34,10 +34,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let text = String::from_utf8_lossy(&script);
         let shell = format!("{:?}", args.shell).to_ascii_lowercase();
         let document = serde_json::json!({ "shell": shell, "script": text });
-        env.printer.answer(&document)?;
+        env.printer.show_if_structured(&document)?;
         return Ok(ExitOutcome::OK);
     }
-    env.printer.data(&script)?;
+    env.printer.write_stdout(&script)?;
     Ok(ExitOutcome::OK)
 }
 

@@ -47,7 +47,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let name = Name::new(&name).map_err(|error| CliError::usage(error.to_string()))?;
             contexts.set_current(&name)?;
             env.printer.note(&format!("switched to context `{name}`"));
-            env.printer.answer(&json!({ "context": name.to_string(), "current": true }))?;
+            env.printer
+                .show_if_structured(&json!({ "context": name.to_string(), "current": true }))?;
             if env.paths.local.is_some() {
                 env.printer.note("(./.runyard/config.toml takes precedence in this directory)");
             }

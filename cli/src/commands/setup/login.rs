@@ -5,8 +5,8 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use runyard_client::{
-    Client, CommandContext, ConnectionConfig, authorities, coordinators, read_ca, read_token,
-    retry, split_addresses,
+    Client, CommandContext, ConnectionConfig, read_ca, read_token, retry, split_addresses,
+    updated_addresses, updated_authorities,
 };
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_output::plain;
@@ -74,27 +74,27 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     .await?;
 
     let contexts = ContextStore::at(&env.paths.config);
-    let addresses = coordinators(&addresses, &status.peers);
-    let ca = authorities(&ca, &status.authorities_der);
+    let addresses = updated_addresses(&addresses, &status.peers);
+    let ca = updated_authorities(&ca, &status.authorities_der);
     contexts.save(&name, &CredentialsFile { addresses, ca, token: Some(token) })?;
     contexts.set_current(&name)?;
 
     env.printer
         .note(&format!("logged in as {}; switched to context `{name}`", plain(&status.principal)));
-    env.printer.answer(&serde_json::json!({
+    env.printer.show_if_structured(&serde_json::json!({
         "context": name.to_string(), "principal": status.principal,
     }))?;
     if env.paths.local.is_some() {
         env.printer.note("(./.runyard/config.toml takes precedence in this directory)");
     }
-    env.printer.next("runyard nodes ls");
+    env.printer.suggest_command("runyard nodes ls");
     Ok(ExitOutcome::OK)
 }
 
 fn obtain_token(env: &CommandContext) -> Result<UserToken> {
     let text = match std::env::var("RUNYARD_TOKEN") {
         Ok(token) if !token.is_empty() => token,
-        _ if std::io::stdin().is_terminal() => stdin::hidden(env, "the token")?,
+        _ if std::io::stdin().is_terminal() => stdin::prompt_hidden(env, "the token")?,
         _ => stdin::text()?,
     };
     read_token(&text).map_err(|error| error.help("user tokens have the form runyard_ID_SECRET"))

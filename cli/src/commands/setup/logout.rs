@@ -23,7 +23,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     env.printer
         .note(&format!("removed context `{name}`; its token remains valid until it is revoked"));
-    env.printer.answer(&serde_json::json!({ "context": name.to_string(), "forgotten": true }))?;
-    env.printer.next("runyard context ls");
+    env.printer.show_if_structured(
+        &serde_json::json!({ "context": name.to_string(), "forgotten": true }),
+    )?;
+    env.printer.suggest_command("runyard context ls");
     Ok(ExitOutcome::OK)
 }

@@ -13,7 +13,7 @@ pub(crate) struct Args {}
 /// Runs `runyard whoami`.
 pub(crate) async fn run(_args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let connection = env.connection()?;
-    let client = env.reader().await?;
+    let client = env.read_only_client().await?;
     let status = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.status(v1::StatusRequest {}).await }
@@ -68,7 +68,7 @@ impl Printable for WhoamiView {
         let mut table = Table::new(columns, "");
         table.row([
             Cell::new(&self.principal),
-            Cell::new(crate::commands::admin::user::roles(&self.grants)),
+            Cell::new(crate::commands::admin::user::format_grants(&self.grants)),
             Cell::new(&self.project),
             Cell::new(self.addresses.join(",")),
             Cell::new(&self.origin),

@@ -15,7 +15,7 @@ use runyard_transport::ca::Ca;
 use runyard_types::{TimestampMs, encode};
 
 use crate::error::BackupError;
-use crate::restore::recover;
+use crate::restore::prepare_recovery;
 
 /// Coordinators 1 and 2 with their data directories. The test controls message delivery.
 struct TwoPeerCluster {
@@ -42,7 +42,7 @@ impl TwoPeerCluster {
             let dir = two.dir(peer);
             init::prepare(&dir).expect("made");
             let entry = init::PeerBootstrap {
-                group: &group,
+                cluster_id: &group,
                 peer,
                 generation: 1,
                 founders: &[1, 2],
@@ -53,7 +53,7 @@ impl TwoPeerCluster {
                 authorities: None,
                 state: None,
             };
-            init::found(&dir, &entry).expect("founded");
+            init::bootstrap_peer(&dir, &entry).expect("founded");
             two.peers.push(start(&dir));
         }
         two
@@ -118,16 +118,16 @@ fn recovery_of_two_peer_cluster_is_allowed_until_removal_commits() {
     two.peers.clear();
     for (left, lost) in [(leader, other), (other, leader)] {
         let dir = two.dir(left);
-        let recovery = recover(&dir).expect("the other one's vote is missing");
-        assert_eq!(recovery.found.others.len(), 1, "{:?}", recovery.found);
-        assert_eq!(recovery.found.others[0].0, format!("{lost:016x}"));
-        recovery.carry_out().expect("the disk works");
+        let recovery = prepare_recovery(&dir).expect("the other one's vote is missing");
+        assert_eq!(recovery.report.removed_peers.len(), 1, "{:?}", recovery.report);
+        assert_eq!(recovery.report.removed_peers[0].0, format!("{lost:016x}"));
+        recovery.commit().expect("the disk works");
         let mut peer = start(&dir);
         peer.step([]).expect("the disk works");
         assert_eq!(peer.status().role, RaftRole::Leader);
         drop(peer);
-        let alone = recover(&dir).expect_err("it needs nobody any more");
-        assert!(matches!(alone, BackupError::Alone { .. }), "{alone}");
+        let alone = prepare_recovery(&dir).expect_err("it needs nobody any more");
+        assert!(matches!(alone, BackupError::SoleMember { .. }), "{alone}");
     }
 }
 
@@ -136,10 +136,11 @@ fn recovery_is_rejected_once_raft_has_removed_the_other_peer() {
     let mut two = TwoPeerCluster::new();
     let (leader, other) = two.leader();
     two.introduce(leader);
-    let leave = RaftInput::Change { id: 2, change: MembershipChange::Remove(PeerId(other)) };
+    let leave =
+        RaftInput::ChangeMembership { id: 2, change: MembershipChange::Remove(PeerId(other)) };
     two.step(leader, leave, &[1, 2]);
     two.peers.clear();
     // Raft has removed the peer, but the state does not record that yet.
-    let alone = recover(&two.dir(leader)).expect_err("it needs nobody any more");
-    assert!(matches!(alone, BackupError::Alone { .. }), "{alone}");
+    let alone = prepare_recovery(&two.dir(leader)).expect_err("it needs nobody any more");
+    assert!(matches!(alone, BackupError::SoleMember { .. }), "{alone}");
 }

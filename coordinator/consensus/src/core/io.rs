@@ -93,7 +93,7 @@ pub enum RaftInput {
     /// One clock tick has elapsed.
     Tick,
     /// Sends the commit index to followers now, instead of at the next tick.
-    Tell,
+    NotifyCommit,
     /// An [`OutboundMessage`] from another peer has arrived.
     Message(Vec<u8>),
     /// Proposes appending `data` to the log. `id` identifies the proposal until it is resolved.
@@ -104,7 +104,7 @@ pub enum RaftInput {
         data: Vec<u8>,
     },
     /// Proposes a membership change. `id` shares its ID space with other proposals.
-    Change {
+    ChangeMembership {
         /// Unique among the proposals of this incarnation.
         id: u64,
         /// The change to make.
@@ -154,17 +154,17 @@ pub enum RaftInput {
     /// The last message to the given peer could not be delivered.
     Unreachable(PeerId),
     /// The given peer's process has exited.
-    Gone(PeerId),
+    PeerExited(PeerId),
     /// Transfers leadership to any suitable voter, for example because the local disk is slow.
-    HandOver,
+    TransferLeadership,
     /// Transfers leadership to the given peer.
-    HandOverTo(PeerId),
+    TransferLeadershipTo(PeerId),
     /// Sets whether this peer abstains from leadership. An abstaining peer votes but does not
     /// campaign.
     Abstain(bool),
     /// Sets whether this peer, as leader, allows a cluster of two voters, which tolerates no
     /// failure. Otherwise a second voter is promoted only together with a third.
-    AllowTwo(bool),
+    AllowTwoVoters(bool),
 }
 
 /// A message for another peer.
@@ -176,10 +176,10 @@ pub struct OutboundMessage {
     pub bytes: Vec<u8>,
     /// Whether the message offers a snapshot. If so, the caller must report the result with
     /// [`RaftInput::SnapshotSent`].
-    pub names_snapshot: bool,
+    pub offers_snapshot: bool,
     /// Whether this is an append message, which may be large. On slow links, other messages must
     /// not queue behind it. Append messages should be delivered in order.
-    pub brings_entries: bool,
+    pub is_append: bool,
 }
 
 /// A batch of WAL items. Batches must be written in the order of `number`.
@@ -211,7 +211,7 @@ pub enum ApplyItem {
 #[derive(Debug, Clone)]
 pub enum EntryPayload {
     /// The no-op entry that a new leader appends first.
-    Nothing,
+    NoOp,
     /// A command for the state machine.
     Command(Bytes),
     /// The membership in effect from this entry on.
@@ -305,12 +305,7 @@ impl RaftOutputs {
             let offers_snapshot = message.has_snapshot();
             let is_append = message.get_msg_type() == MessageType::MsgAppend;
             let to = PeerId(message.to);
-            self.messages.push(OutboundMessage {
-                to,
-                bytes,
-                names_snapshot: offers_snapshot,
-                brings_entries: is_append,
-            });
+            self.messages.push(OutboundMessage { to, bytes, offers_snapshot, is_append });
         }
     }
 }

@@ -65,7 +65,7 @@ impl MembershipTracker {
     }
 
     /// Sets whether a cluster of two voters is allowed.
-    pub(super) fn allow_two(&mut self, allows: bool) {
+    pub(super) fn allow_two_voters(&mut self, allows: bool) {
         self.allows_two_voters = allows;
     }
 
@@ -85,13 +85,13 @@ impl MembershipTracker {
     ) -> Result<(), ProposeError> {
         let local_id = raw.raft.id;
         if raw.raft.state == StateRole::Leader {
-            let refuse = |reason| Err(ProposeError::Membership { why: reason });
+            let refuse = |reason| Err(ProposeError::Membership { reason });
             match change {
                 MembershipChange::Add(PeerId(0)) => return refuse("0 is not a valid peer ID"),
-                MembershipChange::Add(peer) if members.has(peer) => {
+                MembershipChange::Add(peer) if members.contains(peer) => {
                     return refuse("the peer is already a member");
                 }
-                MembershipChange::Remove(peer) if !members.has(peer) => {
+                MembershipChange::Remove(peer) if !members.contains(peer) => {
                     return refuse("the peer is not a member");
                 }
                 MembershipChange::Remove(peer) if peer.0 == local_id => {

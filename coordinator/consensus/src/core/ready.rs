@@ -166,7 +166,7 @@ impl RaftCore {
             self.backlog.push_back((entry.index, bytes));
 
             let body = match entry.entry_type {
-                EntryType::EntryNormal if entry.data.is_empty() => EntryPayload::Nothing,
+                EntryType::EntryNormal if entry.data.is_empty() => EntryPayload::NoOp,
                 EntryType::EntryNormal => EntryPayload::Command(entry.data),
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
                     self.change_members(&entry);
@@ -429,7 +429,7 @@ mod tests {
         answer.set_msg_type(MessageType::MsgAppendResponse);
         answer.index = 3;
         let committed = core.step([said(&answer)]);
-        assert!(!core.members.has(PeerId(1)));
+        assert!(!core.members.contains(PeerId(1)));
         let refused = RaftResponse::Refused { id: 7, error: ProposeError::Unknown };
         let after = core.step([last_write(&out)]);
         assert!(

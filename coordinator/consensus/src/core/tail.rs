@@ -155,7 +155,7 @@ impl Storage for LogTail {
         // The snapshot must list the recipient as a member, and the entries after it must still be
         // in memory.
         let is_usable = |meta: &&SnapshotMeta| {
-            meta.index >= request_index.max(self.compacted.0) && meta.members.has(PeerId(to))
+            meta.index >= request_index.max(self.compacted.0) && meta.members.contains(PeerId(to))
         };
         match self.snapshot.as_ref().filter(is_usable) {
             Some(meta) => Ok(to_raft_snapshot(meta)),

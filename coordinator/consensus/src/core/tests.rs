@@ -224,9 +224,10 @@ fn live(seed: u64) -> u64 {
                 9 => RaftInput::Read { id: step },
                 10 => match work.fetched.take() {
                     Some(index) => RaftInput::SnapshotReceived { index },
-                    None => {
-                        RaftInput::Change { id: step, change: MembershipChange::Remove(PeerId(2)) }
-                    }
+                    None => RaftInput::ChangeMembership {
+                        id: step,
+                        change: MembershipChange::Remove(PeerId(2)),
+                    },
                 },
                 _ => {
                     let bytes = dice.message(&core).write_to_bytes();

@@ -23,7 +23,7 @@ pub(crate) struct OpenedLog {
     pub(crate) writer: WalWriter,
     pub(crate) recovered: RecoveredWal,
     /// Anomalies repaired during recovery.
-    pub(crate) notes: Vec<String>,
+    pub(crate) repair_notes: Vec<String>,
 }
 
 /// Creates a WAL whose first record is `items`. Creation is atomic, because the only segment is
@@ -38,14 +38,14 @@ pub(crate) fn create(
 ) -> Result<(), StartError> {
     let io_error = |operation, path: &Path| {
         let path = path.to_owned();
-        move |source| StartError::Io { what: operation, path, source }
+        move |source| StartError::Io { operation, path, source }
     };
     segment::make_reserve(disk, dir, segment_bytes).map_err(io_error("making", dir))?;
 
     let temp = dir.join(FIRST_SEGMENT_TEMP);
     let path = dir.join(segment::file_name(1));
     let header = SegmentHeader {
-        group: cluster_id,
+        cluster_id,
         peer,
         sequence: 1,
         bytes: segment_bytes,
@@ -71,7 +71,7 @@ pub(crate) fn sequences(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StartEr
         Ok(names) => names,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(source) => {
-            return Err(StartError::Io { what: "listing", path: dir.to_owned(), source });
+            return Err(StartError::Io { operation: "listing", path: dir.to_owned(), source });
         }
     };
 
@@ -127,11 +127,11 @@ pub(crate) fn open(
                     scanned.end,
                 ));
                 zero_range(loaded.file.as_ref(), scanned.end, until).map_err(|source| {
-                    StartError::Io { what: "mending", path: path.clone(), source }
+                    StartError::Io { operation: "mending", path: path.clone(), source }
                 })?;
             }
             resync_last_record(disk.as_ref(), dir, &loaded, &scanned)
-                .map_err(|source| StartError::Io { what: "syncing", path, source })?;
+                .map_err(|source| StartError::Io { operation: "syncing", path, source })?;
             active_segment = Some((loaded, scanned.end, scanned.crc, scanned.next_record));
         } else {
             previous = Some((loaded.header, scanned));
@@ -143,7 +143,7 @@ pub(crate) fn open(
     let writer = WalWriter {
         disk: disk.clone(),
         dir: dir.to_owned(),
-        group: loaded.header.group,
+        cluster_id: loaded.header.cluster_id,
         peer: loaded.header.peer,
         segment_bytes,
         metadata: recovered.metadata.clone(),
@@ -155,7 +155,7 @@ pub(crate) fn open(
         next_record,
         has_reserve: segment::has_reserve(disk.as_ref(), dir, segment_bytes),
     };
-    Ok(OpenedLog { writer, recovered, notes })
+    Ok(OpenedLog { writer, recovered, repair_notes: notes })
 }
 
 /// A segment file read into memory.
@@ -167,7 +167,7 @@ struct LoadedSegment {
 
 /// Reads a segment and its header.
 fn load_segment(disk: &dyn Disk, path: &Path) -> Result<LoadedSegment, StartError> {
-    let io_error = |source| StartError::Io { what: "reading", path: path.to_owned(), source };
+    let io_error = |source| StartError::Io { operation: "reading", path: path.to_owned(), source };
     let file = disk.open(path).map_err(io_error)?;
     let bytes = disk::read_all(file.as_ref()).map_err(io_error)?;
 
@@ -177,7 +177,7 @@ fn load_segment(disk: &dyn Disk, path: &Path) -> Result<LoadedSegment, StartErro
         SegmentHeaderError::Newer(version) => StartError::NewerFormat {
             file: path.to_owned(),
             found: version,
-            known: segment::FORMAT,
+            supported: segment::FORMAT,
         },
     })?;
 
@@ -204,7 +204,7 @@ fn check_header(
     }
 
     let Some((previous_header, scanned)) = previous else { return Ok(()) };
-    if (header.group, header.peer) != (previous_header.group, previous_header.peer) {
+    if (header.cluster_id, header.peer) != (previous_header.cluster_id, previous_header.peer) {
         return corrupt("the segment belongs to another cluster or peer");
     }
     if header.sequence != previous_header.sequence + 1 {

@@ -21,7 +21,7 @@ const RESERVE_TEMP: &str = "reserve.tmp";
 /// The header in the first sector of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
-    pub(crate) group: ClusterId,
+    pub(crate) cluster_id: ClusterId,
     pub(crate) peer: PeerId,
     /// The segment's sequence number, starting at 1.
     pub(crate) sequence: u64,
@@ -44,7 +44,7 @@ impl SegmentHeader {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         put_u32(&mut out, FORMAT);
-        out.extend_from_slice(&self.group.0.to_le_bytes());
+        out.extend_from_slice(&self.cluster_id.0.to_le_bytes());
         put_u64(&mut out, self.peer.0);
         put_u64(&mut out, self.sequence);
         put_u64(&mut out, self.bytes);
@@ -75,7 +75,7 @@ impl SegmentHeader {
         // checksum.
         let parse = |reader: &mut FieldReader<'_>| {
             let header = Self {
-                group: ClusterId(reader.u128()?),
+                cluster_id: ClusterId(reader.u128()?),
                 peer: PeerId(reader.u64()?),
                 sequence: reader.u64()?,
                 bytes: reader.u64()?,
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn segment_header_round_trips_and_detects_every_bit_flip() {
         let header = SegmentHeader {
-            group: ClusterId(77),
+            cluster_id: ClusterId(77),
             peer: PeerId(5),
             sequence: 3,
             bytes: 1 << 20,

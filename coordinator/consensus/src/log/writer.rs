@@ -66,7 +66,7 @@ pub(crate) struct SegmentInUse {
 pub(crate) struct WalWriter {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
-    pub(crate) group: ClusterId,
+    pub(crate) cluster_id: ClusterId,
     pub(crate) peer: PeerId,
     /// Size of newly allocated segments.
     pub(crate) segment_bytes: u64,
@@ -163,7 +163,7 @@ impl WalWriter {
         let bytes = file.size().map_err(|e| fatal("opening the reserve segment for", e))?;
 
         let header = SegmentHeader {
-            group: self.group,
+            cluster_id: self.cluster_id,
             peer: self.peer,
             sequence,
             bytes,

@@ -179,7 +179,7 @@ impl<S: StateMachine> ApplyThread<S> {
         let save = move || capture.save(disk.as_ref(), &dir);
         let on_done = move |result: Result<Result<_, FatalError>, HelperPanicked>| {
             let result =
-                result.unwrap_or_else(|panicked| Err(FatalError::Broken(panicked.to_string())));
+                result.unwrap_or_else(|panicked| Err(FatalError::Internal(panicked.to_string())));
             inbox.push(ApplyMessage::SnapshotSaved(result));
         };
 

@@ -22,7 +22,7 @@ use crate::{
         RaftRole,
     },
     disk::Disk,
-    disk_admission::{self, DiskAdmission, DiskState, SLOW_DISK},
+    disk_admission::{self, DiskAdmission, DiskState, SLOW_DISK_THRESHOLD},
     error::ProposeError,
     ids::PeerId,
     log::{WalCapacity, WalItem, writer::entry_cost},
@@ -142,11 +142,11 @@ impl<R: Send + 'static> CombinerWorker for RaftDriver<R> {
         let position = if self.core.role() == RaftRole::Follower { 0 } else { inputs.len() };
         inputs.splice(position..position, ticks);
         if self.state.notify_commit_at.take_if(|due_at| Instant::now() >= *due_at).is_some() {
-            inputs.push(RaftInput::Tell);
+            inputs.push(RaftInput::NotifyCommit);
         }
 
         let outputs = self.core.step(inputs);
-        if self.core.has_to_tell() {
+        if self.core.needs_commit_notification() {
             self.state.notify_commit_at.get_or_insert_with(|| Instant::now() + COMMIT_NOTIFY_DELAY);
         } else {
             self.state.notify_commit_at = None;
@@ -201,10 +201,10 @@ impl<R: Send + 'static> RaftDriver<R> {
             self.state.next_tick = Some(if now >= due_at { now + tick } else { due_at });
 
             let oldest = self.state.unsynced.front();
-            if oldest
-                .is_some_and(|(_, _, submitted_at)| now.duration_since(*submitted_at) > SLOW_DISK)
-            {
-                ticks.push(RaftInput::HandOver);
+            if oldest.is_some_and(|(_, _, submitted_at)| {
+                now.duration_since(*submitted_at) > SLOW_DISK_THRESHOLD
+            }) {
+                ticks.push(RaftInput::TransferLeadership);
             }
         }
         ticks
@@ -225,7 +225,7 @@ impl<R: Send + 'static> RaftDriver<R> {
             DriverMessage::Change { change, pending } => {
                 let id = self.allocate_id();
                 self.state.changes.insert(id, pending);
-                inputs.push(RaftInput::Change { id, change });
+                inputs.push(RaftInput::ChangeMembership { id, change });
             }
             DriverMessage::Read { pending } => {
                 let id = self.allocate_id();

@@ -109,7 +109,7 @@ pub fn start<S: StateMachine>(
     disk: Arc<dyn Disk>,
     mut machine: S,
 ) -> Result<RaftHandle<S::Reply>, StartError> {
-    let LoadedPeer { identity, log, initial_state, snapshot, notes, lock } =
+    let LoadedPeer { identity, log, initial_state, snapshot, repair_notes: notes, lock } =
         bootstrap::load_peer(&config, &disk)?;
     let mut snapshot_index = 0;
     if let Some((meta, bytes)) = snapshot {
@@ -142,7 +142,7 @@ pub fn start<S: StateMachine>(
         members: status.members,
         ready: false,
         stopped: false,
-        notes,
+        repair_notes: notes,
     });
 
     let raft = DriverHandle::new();
@@ -195,7 +195,7 @@ pub fn start<S: StateMachine>(
     // started.
     *handle.threads.lock().unwrap_or_else(PoisonError::into_inner) = Some(threads);
     spawned.map_err(|source| StartError::Io {
-        what: "starting threads for",
+        operation: "starting threads for",
         path: config.dir,
         source,
     })?;
@@ -252,14 +252,14 @@ impl<R: Send + 'static> RaftHandle<R> {
     }
 
     /// Transfers leadership, if this peer is the leader and another can take over.
-    pub fn hand_over(&self) {
-        self.raft.enqueue(DriverMessage::Input(RaftInput::HandOver));
+    pub fn transfer_leadership(&self) {
+        self.raft.enqueue(DriverMessage::Input(RaftInput::TransferLeadership));
     }
 
     /// Transfers leadership to `peer`, if this peer is the leader. `peer` must be an active voter
     /// and catch up within a second.
     pub fn transfer_leadership_to(&self, peer: PeerId) {
-        self.raft.enqueue(DriverMessage::Input(RaftInput::HandOverTo(peer)));
+        self.raft.enqueue(DriverMessage::Input(RaftInput::TransferLeadershipTo(peer)));
     }
 
     /// Sets whether this peer abstains from leadership. An abstaining peer neither campaigns nor
@@ -271,12 +271,12 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// Sets whether this peer, as leader, allows a cluster of two voters, which tolerates no
     /// failure. Otherwise a second voter is promoted only together with a third, and removing one
     /// of three voters leaves only the leader voting.
-    pub fn allow_two(&self, allows: bool) {
-        self.raft.enqueue(DriverMessage::Input(RaftInput::AllowTwo(allows)));
+    pub fn allow_two_voters(&self, allows: bool) {
+        self.raft.enqueue(DriverMessage::Input(RaftInput::AllowTwoVoters(allows)));
     }
 
     /// Returns the sender through which the transport delivers messages from other peers.
-    pub fn inlet(&self) -> RaftInputSender {
+    pub fn input_sender(&self) -> RaftInputSender {
         let raft = self.raft.clone();
         RaftInputSender(Arc::new(move |input| match input {
             RaftInput::Message(_) => raft.submit([DriverMessage::Input(input)]),
@@ -397,14 +397,14 @@ impl RaftInputSender {
     }
 
     /// Reports that the last message to `peer` could not be delivered.
-    pub fn unreachable(&self, peer: PeerId) {
+    pub fn report_unreachable(&self, peer: PeerId) {
         (self.0)(RaftInput::Unreachable(peer));
     }
 
     /// Reports that `peer`'s process has exited: nothing listens at its address any more. If it was
     /// the leader, this peer stops waiting for it.
-    pub fn gone(&self, peer: PeerId) {
-        (self.0)(RaftInput::Gone(peer));
+    pub fn report_peer_exited(&self, peer: PeerId) {
+        (self.0)(RaftInput::PeerExited(peer));
     }
 
     /// Reports whether the snapshot offered to `to` arrived. Idempotent.
@@ -416,7 +416,7 @@ impl RaftInputSender {
 type FatalCallback = Arc<dyn Fn(&FatalError) + Send + Sync>;
 
 fn panicked(subject: &str) -> FatalError {
-    FatalError::Broken(format!("{subject} panicked; see the message above"))
+    FatalError::Internal(format!("{subject} panicked; see the message above"))
 }
 
 fn spawn(

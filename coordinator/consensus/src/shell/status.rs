@@ -44,7 +44,7 @@ pub struct RaftStatus {
     /// Whether this peer has stopped, after a shutdown or a fatal error.
     pub stopped: bool,
     /// Anomalies repaired at startup.
-    pub notes: Vec<String>,
+    pub repair_notes: Vec<String>,
 }
 
 impl RaftStatus {

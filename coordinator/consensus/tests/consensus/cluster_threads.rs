@@ -287,7 +287,7 @@ fn joining_peer_fetches_snapshot_and_becomes_voter() {
         init_joining(dir, disk, &BootstrapConfig { peer: second, ..founding(second, &[first]) })
             .expect("entered");
     });
-    group.peer(first).allow_two(true);
+    group.peer(first).allow_two_voters(true);
     let (send, receive) = mpsc::channel();
     let done = Box::new(move |changed| send.send(changed).expect("waited for"));
     group.peer(first).change_members(MembershipChange::Add(second), done);
@@ -300,7 +300,7 @@ fn joining_peer_fetches_snapshot_and_becomes_voter() {
     let (leader, entries) = group.done(30, None);
     assert!(entries > 30, "{entries}");
     group.until("another leader", || {
-        group.peer(leader).hand_over();
+        group.peer(leader).transfer_leadership();
         (group.peer(leader).status().role != RaftRole::Leader).then_some(())
     });
     assert!(group.done(31, None).1 > entries);

@@ -84,7 +84,7 @@ pub(crate) fn dir() -> PathBuf {
 
 pub(crate) fn founding(peer: PeerId, voters: &[PeerId]) -> BootstrapConfig {
     BootstrapConfig {
-        group: GROUP,
+        cluster_id: GROUP,
         peer,
         generation: 1,
         voters: voters.to_vec(),

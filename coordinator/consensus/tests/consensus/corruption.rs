@@ -49,7 +49,8 @@ fn f5_a_thousand_flipped_bits_are_refused_or_harmless_never_a_silent_loss() {
             Ok(peer) => {
                 assert_eq!(assert_prefix(&peer.machine().entries, &what), ENTRIES, "{what}");
                 harmless += 1;
-                older_snapshot += usize::from(peer.notes().iter().any(|n| n.contains("snapshot")));
+                older_snapshot +=
+                    usize::from(peer.repair_notes().iter().any(|n| n.contains("snapshot")));
             }
             Err(error) => {
                 let message = error.to_string();
@@ -107,7 +108,7 @@ fn f5_missing_newest_snapshot_falls_back_to_previous() {
     runyard_consensus::Disk::remove(&disk, &newest).expect("there");
     let peer = start(&disk).expect("the older one and the log have it all");
     assert_eq!(assert_prefix(&peer.machine().entries, "older snapshot"), ENTRIES);
-    let notes = peer.notes().join("\n");
+    let notes = peer.repair_notes().join("\n");
     assert!(notes.contains(&newest.display().to_string()), "{notes}");
 }
 
@@ -233,9 +234,9 @@ fn cluster_generation_never_decreases() {
     assert_eq!(start(&disk).expect("kept").identity().generation, 4);
     let lower = RaftConfig { generation: Some(3), ..config(&dir(), PEER) };
     let error = start_with(&disk, lower).expect_err("lower");
-    assert!(matches!(error, StartError::OldGeneration { found: 4, asked: 3, .. }));
+    assert!(matches!(error, StartError::OldGeneration { found: 4, configured: 3, .. }));
     let identity = runyard_consensus::identity(&dir(), &disk).expect("readable");
-    assert_eq!((identity.group, identity.peer, identity.generation), (GROUP, PEER, 4));
+    assert_eq!((identity.cluster_id, identity.peer, identity.generation), (GROUP, PEER, 4));
 }
 
 #[test]

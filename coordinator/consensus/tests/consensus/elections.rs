@@ -34,7 +34,7 @@ fn f12_leader_process_exit_triggers_election_before_timeout() {
     let id = net.members[dead].id;
     net.kill(dead);
     for who in (0..3).filter(|who| *who != dead) {
-        net.step(who, RaftInput::Gone(id));
+        net.step(who, RaftInput::PeerExited(id));
     }
     // An election takes four rounds. The election timeout alone would take eight to expire.
     for _ in 0..7 {
@@ -50,7 +50,7 @@ fn live_leader_survives_false_report_of_its_exit() {
     for round in 0..100 {
         for who in (0..3).filter(|who| *who != leader) {
             if round % 10 == 0 {
-                net.step(who, RaftInput::Gone(id));
+                net.step(who, RaftInput::PeerExited(id));
             }
         }
         net.round();
@@ -87,7 +87,7 @@ fn leadership_transfer_succeeds_at_any_tick() {
         for _ in 0..ticks {
             net.step(leader, RaftInput::Tick);
         }
-        net.step(leader, RaftInput::HandOver);
+        net.step(leader, RaftInput::TransferLeadership);
         net.rounds_until("another leader", |net| net.leader().is_some_and(|who| who != leader));
     }
 }
@@ -98,7 +98,7 @@ fn hand_over(net: &mut Net, leader: usize) {
         if net.leader() != Some(leader) {
             break;
         }
-        net.step(leader, RaftInput::HandOver);
+        net.step(leader, RaftInput::TransferLeadership);
         net.round();
     }
     net.rounds_until("another leader", |net| net.leader().is_some_and(|next| next != leader));
@@ -110,13 +110,13 @@ fn leadership_transfer_to_named_peer_overrides_pending_transfer() {
         let (mut net, leader) = led();
         let (named, other) = ((leader + offset) % 3, (leader + 3 - offset) % 3);
         let ids: Vec<_> = net.members.iter().map(|member| member.id).collect();
-        net.step(leader, RaftInput::HandOverTo(ids[other]));
-        net.step(leader, RaftInput::HandOverTo(ids[named]));
+        net.step(leader, RaftInput::TransferLeadershipTo(ids[other]));
+        net.step(leader, RaftInput::TransferLeadershipTo(ids[named]));
         net.rounds_until("the named leader", |net| net.leader() == Some(named));
         // Leadership is not transferred to a peer that is down, nor to another peer instead.
         net.settle();
         net.kill(other);
-        net.step(named, RaftInput::HandOverTo(ids[other]));
+        net.step(named, RaftInput::TransferLeadershipTo(ids[other]));
         for _ in 0..50 {
             net.round();
         }

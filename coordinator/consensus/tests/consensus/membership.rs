@@ -53,9 +53,9 @@ fn cluster_grows_from_one_to_five_peers_and_shrinks_again() {
         let leader = net.leader().expect("one leads");
         if net.members[leader].id == *id {
             // The last voter needs another voter to transfer leadership to.
-            net.step(leader, RaftInput::AllowTwo(true));
+            net.step(leader, RaftInput::AllowTwoVoters(true));
             net.rounds_until("another one that votes", |net| voters(net).len() > 1);
-            net.step(leader, RaftInput::HandOver);
+            net.step(leader, RaftInput::TransferLeadership);
             net.rounds_until("another leads", |net| net.leader().is_some_and(|who| who != leader));
         }
         net.change(30_000 + number as u64, MembershipChange::Remove(*id));
@@ -76,7 +76,7 @@ fn cluster_grows_from_one_to_five_peers_and_shrinks_again() {
 #[test]
 fn f18_learner_is_promoted_only_after_staying_caught_up() {
     let mut net = Net::of(&PEERS[..1], 3, 0);
-    net.step(0, RaftInput::AllowTwo(true));
+    net.step(0, RaftInput::AllowTwoVoters(true));
     net.enter(PEERS[1], &PEERS[..1]);
     net.change(1, MembershipChange::Add(PEERS[1]));
     net.isolate(&[1]);
@@ -154,10 +154,13 @@ fn f18_membership_changes_are_serialized_and_invalid_ones_rejected() {
         (4, MembershipChange::Add(PEERS[3])),
         (5, MembershipChange::Remove(other)),
     ] {
-        net.step(leader, RaftInput::Change { id, change });
+        net.step(leader, RaftInput::ChangeMembership { id, change });
     }
     let follower = (leader + 1) % 3;
-    net.step(follower, RaftInput::Change { id: 6, change: MembershipChange::Add(PEERS[4]) });
+    net.step(
+        follower,
+        RaftInput::ChangeMembership { id: 6, change: MembershipChange::Add(PEERS[4]) },
+    );
     let why: Vec<_> = net.refused.iter().map(|(id, error)| (*id, error.clone())).collect();
     assert!(
         matches!(
@@ -192,7 +195,10 @@ fn f18_restarted_peer_recovers_membership_from_its_own_disk() {
         // The peer has not received any message yet.
         net.step(who, RaftInput::Tick);
         let members = net.peer(who).status().members;
-        assert!(members.has(PEERS[3]), "peer {who} takes the group for an older one: {members:?}");
+        assert!(
+            members.contains(PEERS[3]),
+            "peer {who} takes the group for an older one: {members:?}"
+        );
     }
 }
 

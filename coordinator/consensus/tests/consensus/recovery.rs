@@ -49,7 +49,7 @@ fn last_survivor_rebootstraps_with_all_acked_entries_and_others_rejoin() {
     net.restart(last);
     let peer = net.peer(last);
     assert_eq!((peer.status().role, peer.identity().generation), (RaftRole::Leader, LIFE));
-    assert!(peer.status().members.is_only(PEERS[last]) && peer.status().term > LIFE);
+    assert!(peer.status().members.is_sole_member(PEERS[last]) && peer.status().term > LIFE);
     assert_eq!(peer.machine().entries.len(), acked);
     net.propose(1_000..1_030);
     assert!((1_000..1_030).all(|id| net.acked.contains(&id)), "alone it goes on");
@@ -88,7 +88,7 @@ fn f1_power_loss_during_rebootstrap_leaves_old_or_new_generation() {
             let config = config(&dir(), PEERS[last]);
             let peer = LockstepPeer::start(config, Arc::new(left), Ledger::default());
             let peer = peer.unwrap_or_else(|error| panic!("{what}: {error}"));
-            let is_alone = peer.status().members.is_only(PEERS[last]);
+            let is_alone = peer.status().members.is_sole_member(PEERS[last]);
             assert_eq!(is_alone, peer.identity().generation == LIFE, "{what}");
         }
     }
@@ -142,7 +142,7 @@ fn snapshot_bootstraps_single_peer_cluster() {
     let again = init_from_snapshot(&dir(), &disk, &anew, &state);
     assert!(matches!(again, Err(StartError::NotEmpty { .. })), "{again:?}");
     let after = start(&disk.crash(&CrashMode::KeepNothing)).expect("all of it is durable");
-    assert_eq!((after.identity().group, after.machine().entries.len()), (GROUP, 30));
+    assert_eq!((after.identity().cluster_id, after.machine().entries.len()), (GROUP, 30));
     // Write enough for the peer to take its own snapshots and rotate segments.
     for next in (30..150).step_by(10) {
         let mut peer = start(&disk).expect("started");

@@ -99,7 +99,7 @@ fn f5_corrupt_snapshot_is_recreated_for_lagging_peer() {
     let leader = net.leader().expect("one leads");
     net.kill(leader);
     net.restart(leader);
-    assert_eq!(net.peer(leader).notes(), [""; 0]);
+    assert_eq!(net.peer(leader).repair_notes(), [""; 0]);
     net.settle();
 }
 
@@ -191,12 +191,12 @@ fn followers_learn_commit_index_from_next_append_or_explicit_notification() {
     net.step(leader, RaftInput::Propose { id: 11, data: b"another".to_vec() });
     talk(&mut net);
     assert_eq!(applied(&mut net), behind([2, 1]));
-    assert!(net.peer(leader).has_to_tell());
-    net.step(leader, RaftInput::Tell);
-    assert!(!net.peer(leader).has_to_tell(), "once is enough");
+    assert!(net.peer(leader).needs_commit_notification());
+    net.step(leader, RaftInput::NotifyCommit);
+    assert!(!net.peer(leader).needs_commit_notification(), "once is enough");
     talk(&mut net);
     assert_eq!(applied(&mut net), behind([2, 2]));
-    net.step(leader, RaftInput::Tell);
+    net.step(leader, RaftInput::NotifyCommit);
     assert_eq!(net.in_flight.len(), 0);
 }
 

@@ -474,7 +474,7 @@ fn impossible_settings_are_refused_by_name() {
         ("max_proposals", |config| config.max_proposals = 0),
     ];
     for (field, change) in cases {
-        let mut config = RaftConfig { group: GROUP, ..config(&dir(), PEER) };
+        let mut config = RaftConfig { cluster_id: GROUP, ..config(&dir(), PEER) };
         change(&mut config);
         let error = run(config, Arc::new(disk.clone())).expect_err("impossible");
         assert!(error.to_string().contains(field), "{error}");

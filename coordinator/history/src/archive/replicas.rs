@@ -18,7 +18,7 @@ use super::read::{decode_record, segments_in};
 pub(crate) type RevisionRef = (DeploymentName, u32);
 
 /// Parses a revision reference such as `digits@2`.
-pub(crate) fn revision(text: &str) -> Option<RevisionRef> {
+pub(crate) fn parse_revision(text: &str) -> Option<RevisionRef> {
     let (name, number) = text.split_once('@')?;
     Some((DeploymentName::new(name).ok()?, number.parse().ok()?))
 }
@@ -46,7 +46,7 @@ pub(crate) fn revisions_created_by<'a>(
 }
 
 /// Returns the archive offsets of a revision's archived replicas and attempts.
-pub(crate) fn places(
+pub(crate) fn archive_offsets(
     state: &State,
     project: &ProjectName,
     (name, number): &RevisionRef,
@@ -57,7 +57,8 @@ pub(crate) fn places(
     let replica_offsets = archived_replicas.map(|(_, offset)| *offset);
 
     let live_replicas = state.replicas(project, name, *number);
-    let attempt_offsets = live_replicas.filter_map(|task| Some(task.earlier.as_ref()?.offset));
+    let attempt_offsets =
+        live_replicas.filter_map(|task| Some(task.archived_attempts.as_ref()?.offset));
     replica_offsets.chain(attempt_offsets).collect()
 }
 
@@ -70,7 +71,7 @@ pub fn replica_at(
 ) -> Result<Task, ArchiveError> {
     let mut replica = read_replica_record(store, project, archive, offset)?;
     let mut last_offset = offset;
-    while let Some(earlier) = replica.earlier.take() {
+    while let Some(earlier) = replica.archived_attempts.take() {
         if earlier.offset >= last_offset {
             return Err(ArchiveError::Damaged(format!(
                 "the replica at offset {offset} has an invalid link to its earlier attempts"
@@ -80,7 +81,7 @@ pub fn replica_at(
         last_offset = earlier.offset;
         let earlier_record = read_replica_record(store, project, archive, last_offset)?;
         replica.attempts.splice(0..0, earlier_record.attempts);
-        replica.earlier = earlier_record.earlier;
+        replica.archived_attempts = earlier_record.archived_attempts;
     }
     Ok(replica)
 }

@@ -67,7 +67,7 @@ pub fn append(
 /// runs and serve them when there is no leader.
 pub(super) fn publish(store: &BlobStore, project: &ProjectName) {
     if store.is_shared()
-        && let Err(error) = store.settle(project)
+        && let Err(error) = store.flush_journal(project)
     {
         tracing::warn!(%error, "failed to sync archive; other coordinators will see the new records later");
     }

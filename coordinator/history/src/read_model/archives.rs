@@ -15,7 +15,7 @@ use super::error::ReadModelError;
 use super::keys;
 use super::progress::ReadModelMeta;
 use super::row::RunRow;
-use super::write::{BATCH, ReadModelBatch};
+use super::write::{BATCH_EVENTS, ReadModelBatch};
 use crate::archive::format::ArchiveError;
 use crate::archive::read::{for_each_record_in_segment, run_at, segments_in};
 
@@ -47,7 +47,7 @@ pub(super) struct ArchiveImporter<'a> {
 impl ArchiveImporter<'_> {
     /// Imports new records from every archive. If an archive or a part of one is unreadable,
     /// continues with the rest and returns the first error.
-    pub(super) fn take(mut self) -> Result<(), ReadModelError> {
+    pub(super) fn import_new_records(mut self) -> Result<(), ReadModelError> {
         let mut first_error = None;
         if self
             .gaps
@@ -147,7 +147,7 @@ impl ArchiveImporter<'_> {
         let mut current_run: Option<(u64, Arc<Run>, Vec<Arc<Task>>)> = None;
 
         for_each_record_in_segment(store, project, segment, from, |offset, record| {
-            if batch_records == BATCH {
+            if batch_records == BATCH_EVENTS {
                 let full_batch = std::mem::replace(
                     &mut batch,
                     ReadModelBatch::new(db, ReadModelMeta::default()),
@@ -175,7 +175,7 @@ impl ArchiveImporter<'_> {
                     }
                 }
                 ArchiveRecord::Run(_) | ArchiveRecord::Replica(_) => {}
-                ArchiveRecord::Event(event) => batch.event(state, &event)?,
+                ArchiveRecord::Event(event) => batch.add_event(state, &event)?,
             }
             Ok::<_, ReadModelError>(())
         })?;
@@ -210,7 +210,7 @@ fn add_run(
 ) -> Result<(), ReadModelError> {
     let key = keys::run(&run.project, run.created_at.0, run.uid);
     batch.remove_archived_run_events(&run.project, &run.name);
-    batch.run(&run.project, &RunRow::for_archived_run(run, tasks, offset), key)
+    batch.put_run(&run.project, &RunRow::for_archived_run(run, tasks, offset), key)
 }
 
 impl ArchiveGaps {

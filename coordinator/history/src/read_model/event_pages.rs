@@ -47,7 +47,7 @@ impl<'a> EventPages<'a> {
     /// Inserts an event. Does nothing if it is already present.
     pub(super) fn insert(&mut self, event: &Arc<Event>) -> Result<(), ReadModelError> {
         let prefix = keys::events(event.project.as_ref());
-        let key = keys::numbered(prefix.clone(), event.number);
+        let key = keys::with_event_number(prefix.clone(), event.number);
 
         if let Some(page) = self.page_of(&prefix, &key)? {
             let position = page.events.binary_search_by_key(&event.number, |event| event.number);
@@ -72,7 +72,7 @@ impl<'a> EventPages<'a> {
     }
 
     /// Removes the events of `runs`.
-    pub(super) fn forget(
+    pub(super) fn remove_runs(
         &mut self,
         project: &ProjectName,
         runs: &BTreeSet<RunName>,
@@ -87,7 +87,7 @@ impl<'a> EventPages<'a> {
                 continue;
             }
 
-            let key = keys::numbered(prefix.clone(), keys::number(&key)?);
+            let key = keys::with_event_number(prefix.clone(), keys::event_number(&key)?);
             if let Some(page) = self.page_of(&prefix, &key)? {
                 let old_count = page.events.len();
                 page.events.retain(|event| event.kind.run().is_none_or(|run| !runs.contains(run)));
@@ -132,7 +132,7 @@ impl<'a> EventPages<'a> {
 
     /// Returns the key of the first page after `key`.
     fn next_page_key(&self, prefix: &[u8], key: &[u8]) -> Result<Vec<u8>, ReadModelError> {
-        let end = keys::numbered(prefix.to_vec(), END);
+        let end = keys::with_event_number(prefix.to_vec(), END);
         let later_keys = (Bound::Excluded(key), Bound::Excluded(end.as_slice()));
         let stored_page = self.db.range::<&[u8], _>(later_keys).next().transpose()?;
         let stored_key = stored_page.map_or_else(|| end.clone(), |(key, _)| key.to_vec());
@@ -148,7 +148,7 @@ impl<'a> EventPages<'a> {
         let mut added_pages = 0;
         for (key, page) in self.loaded_pages.into_iter().filter(|(_, page)| page.is_changed) {
             let subjects_key = keys::subjects(page.project.as_ref());
-            let subjects_key = keys::numbered(subjects_key, keys::number(&key)?);
+            let subjects_key = keys::with_event_number(subjects_key, keys::event_number(&key)?);
             added_pages += i64::from(!page.events.is_empty()) - i64::from(page.is_stored);
             if page.events.is_empty() {
                 rows.remove(subjects_key);
@@ -164,7 +164,7 @@ impl<'a> EventPages<'a> {
 
 /// Returns the pages that may contain events about `subject`, starting at event `from`. A `project`
 /// of `None` selects cluster-wide events.
-pub(super) fn about<'a>(
+pub(super) fn pages_about<'a>(
     db: &'a sled::Db,
     project: Option<&ProjectName>,
     subject: &'a str,
@@ -180,12 +180,12 @@ pub(super) fn about<'a>(
     };
     let wanted_hash = subject_hash(subject);
 
-    let from = keys::numbered(scan_prefix.clone(), from);
+    let from = keys::with_event_number(scan_prefix.clone(), from);
     // The number may be in the middle of a page.
     let first_key = db.range(scan_prefix.clone()..=from.clone()).next_back().transpose()?;
     let first_key = first_key.map_or(from, |(key, _)| key.to_vec());
 
-    Ok(db.range(first_key..keys::numbered(scan_prefix, END)).map(move |row| {
+    Ok(db.range(first_key..keys::with_event_number(scan_prefix, END)).map(move |row| {
         let (key, value) = row?;
         if subject.is_empty() {
             return decode_page(&value);
@@ -194,8 +194,8 @@ pub(super) fn about<'a>(
             return Ok(Vec::new());
         }
 
-        let number = keys::number(&key)?;
-        match db.get(keys::numbered(page_prefix.clone(), number))? {
+        let number = keys::event_number(&key)?;
+        match db.get(keys::with_event_number(page_prefix.clone(), number))? {
             Some(value) => decode_page(&value),
             // The run was archived concurrently, which removed both rows.
             None if !db.contains_key(&key)? => Ok(Vec::new()),
@@ -287,7 +287,7 @@ mod tests {
     }
 
     fn found(db: &sled::Db, project: Option<&ProjectName>, subject: &str, from: u64) -> Vec<u64> {
-        let pages = about(db, project, subject, (from, 0)).expect("it opens");
+        let pages = pages_about(db, project, subject, (from, 0)).expect("it opens");
         let events = pages.flat_map(|page| page.expect("a page"));
         let events = events.filter(|event| event.number.0 >= from && is_about(event, subject));
         events.map(|event| event.number.0).collect()
@@ -328,7 +328,7 @@ mod tests {
                 let project = ProjectName::new("a").expect("a name");
                 let run: RunName = "digits-3".parse().expect("a name");
                 let mut pages = EventPages::new(&db);
-                pages.forget(&project, &[run.clone()].into()).expect("it reads");
+                pages.remove_runs(&project, &[run.clone()].into()).expect("it reads");
                 commit(pages);
                 held.retain(|_, event| {
                     event.project.as_ref() != Some(&project) || event.kind.run() != Some(&run)

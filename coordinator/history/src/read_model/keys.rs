@@ -34,14 +34,14 @@ pub(super) fn subjects(project: Option<&ProjectName>) -> Vec<u8> {
     project_prefix(SUBJECTS, project.map(ProjectName::as_str).unwrap_or_default())
 }
 
-pub(super) fn numbered(mut key: Vec<u8>, number: EventNumber) -> Vec<u8> {
+pub(super) fn with_event_number(mut key: Vec<u8>, number: EventNumber) -> Vec<u8> {
     key.extend_from_slice(&number.0.to_be_bytes());
     key.extend_from_slice(&number.1.to_be_bytes());
     key
 }
 
 /// Extracts the event number from the end of a key.
-pub(super) fn number(key: &[u8]) -> Result<EventNumber, ReadModelError> {
+pub(super) fn event_number(key: &[u8]) -> Result<EventNumber, ReadModelError> {
     let number = || {
         let (rest, position) = key.split_last_chunk()?;
         let (_, index) = rest.split_last_chunk()?;
@@ -51,7 +51,7 @@ pub(super) fn number(key: &[u8]) -> Result<EventNumber, ReadModelError> {
 }
 
 /// Extracts the creation time and UID from the end of a run's key.
-pub(super) fn created(key: &[u8]) -> Option<(u64, Uid)> {
+pub(super) fn creation_time_and_uid(key: &[u8]) -> Option<(u64, Uid)> {
     let (rest, uid) = key.split_last_chunk()?;
     let (_, created) = rest.split_last_chunk()?;
     Some((u64::from_be_bytes(*created), Uid(u128::from_be_bytes(*uid).into())))
@@ -91,9 +91,12 @@ mod tests {
         let project = ProjectName::default_project();
         let prefix = events(Some(&project));
         let numbers = [(0, 0), (1, 2), (1, 300), (256, 0), (u64::MAX, u32::MAX)];
-        let keys: Vec<_> = numbers.map(|n| numbered(prefix.clone(), n)).to_vec();
+        let keys: Vec<_> = numbers.map(|n| with_event_number(prefix.clone(), n)).to_vec();
         assert!(keys.is_sorted(), "{keys:?}");
-        assert_eq!(keys.iter().filter_map(|key| number(key).ok()).collect::<Vec<_>>(), numbers);
+        assert_eq!(
+            keys.iter().filter_map(|key| event_number(key).ok()).collect::<Vec<_>>(),
+            numbers
+        );
     }
 
     #[test]

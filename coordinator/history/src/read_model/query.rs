@@ -60,7 +60,7 @@ pub(super) fn events(
     for project in [Some(project), None] {
         let mut scanned_count = 0;
         let earlier_items = items.len();
-        'pages: for page in event_pages::about(db, project, subject, from)? {
+        'pages: for page in event_pages::pages_about(db, project, subject, from)? {
             for event in page?.into_iter().filter(|event| event.number >= from) {
                 if items.len() - earlier_items > limit || scanned_count == SCANNED_MAX {
                     next = next.min(event.number);
@@ -114,7 +114,7 @@ pub(super) fn runs(
     Ok((items, None))
 }
 
-pub(super) fn newest(
+pub(super) fn newest_events(
     db: &sled::Db,
     project: &ProjectName,
     subject: &str,
@@ -124,7 +124,7 @@ pub(super) fn newest(
     for project in [Some(project), None] {
         let mut scanned_count = 0;
         let earlier_items = items.len();
-        for page in event_pages::about(db, project, subject, (0, 0))?.rev() {
+        for page in event_pages::pages_about(db, project, subject, (0, 0))?.rev() {
             let page = page?;
             scanned_count += page.len();
             items.extend(page.into_iter().rev().filter(|event| is_about(event, subject)));
@@ -179,7 +179,7 @@ pub(super) fn visit_archived_runs(
     Ok(())
 }
 
-pub(super) fn place(
+pub(super) fn archive_position(
     db: &sled::Db,
     project: &ProjectName,
     run: &str,
@@ -198,7 +198,9 @@ pub(super) fn runs_by_uid(
     let mut names = Vec::new();
     for row in db.scan_prefix(keys::runs(project)) {
         let (key, value) = row?;
-        if keys::created(&key).is_some_and(|(_, uid)| uid.to_string().starts_with(prefix)) {
+        if keys::creation_time_and_uid(&key)
+            .is_some_and(|(_, uid)| uid.to_string().starts_with(prefix))
+        {
             let row: RunRow = decode("a run in the read model", &value)?;
             names.push(row.name);
         }

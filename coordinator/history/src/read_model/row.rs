@@ -35,7 +35,7 @@ pub(super) struct ArchivedRunSummary {
 }
 
 impl RunRow {
-    pub(super) fn of(run: &Run) -> Self {
+    pub(super) fn for_live_run(run: &Run) -> Self {
         Self {
             name: run.name.to_string(),
             uid: run.uid.to_string(),
@@ -50,7 +50,10 @@ impl RunRow {
         let summary = run_summary::archived_run_summary(run, tasks).encode_to_vec();
         let tasks = tasks.iter().map(|task| &**task);
         let values = RunValues::of_run(run, tasks, |task| Cow::Borrowed(&task.result.metrics));
-        Self { archived: Some(ArchivedRunSummary { offset, summary, values }), ..Self::of(run) }
+        Self {
+            archived: Some(ArchivedRunSummary { offset, summary, values }),
+            ..Self::for_live_run(run)
+        }
     }
 
     /// Returns what a search sees of the run, if it is archived.

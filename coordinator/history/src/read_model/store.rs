@@ -47,7 +47,7 @@ pub struct ReadModel {
     /// least once. Queries hold the read lock, so that the files are never moved during a query.
     readers: RwLock<Option<sled::Db>>,
     /// Notified when a query detects corruption.
-    pub(crate) suspect: Notify,
+    pub(crate) corruption_detected: Notify,
     /// Wall-clock time at which the database was last found corrupt.
     rebuilt_ms: AtomicU64,
     /// Whether the last write failed because the disk is full. Until space is freed, queries are
@@ -73,7 +73,7 @@ impl ReadModel {
             dir: dir.to_owned(),
             writer: Mutex::default(),
             readers: RwLock::default(),
-            suspect: Notify::new(),
+            corruption_detected: Notify::new(),
             rebuilt_ms: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
         };
@@ -143,14 +143,14 @@ impl ReadModel {
                 // Index live runs even if the archive's blobs are unavailable.
                 let gaps = &mut writer.gaps;
                 let importer = ArchiveImporter { db: &db, meta: &mut meta, gaps, state, store };
-                let import_result = match importer.take() {
+                let import_result = match importer.import_new_records() {
                     Err(error) if !matches!(error, ReadModelError::Archive(_)) => {
                         return Err(error);
                     }
                     import_result => import_result,
                 };
 
-                while !write::step(&db, &mut meta, state)? {}
+                while !write::index_next_batch(&db, &mut meta, state)? {}
                 if meta.next.0.abs_diff(writer.flushed_index) >= FLUSH_ENTRIES {
                     db.flush()?;
                     writer.flushed_index = meta.next.0;
@@ -257,13 +257,13 @@ let quarantine_dir = quarantine_path(&self.dir);
 
     /// Returns the newest project and cluster-wide events, oldest first. A non-empty `subject`
     /// restricts them to that subject and its parts.
-    pub fn newest(
+    pub fn newest_events(
         &self,
         project: &ProjectName,
         subject: &str,
         limit: usize,
     ) -> Result<Vec<Event>, ReadModelError> {
-        self.read(|db| query::newest(db, project, subject, limit))
+        self.read(|db| query::newest_events(db, project, subject, limit))
     }
 
     /// Returns a project's archived runs that were created before `before`, newest first.
@@ -292,12 +292,12 @@ let quarantine_dir = quarantine_path(&self.dir);
 
     /// Returns a run's archive offset and creation time, or `None` if it is not indexed as archived
     /// yet.
-    pub fn place(
+    pub fn archive_position(
         &self,
         project: &ProjectName,
         run: &str,
     ) -> Result<Option<(u64, u64)>, ReadModelError> {
-        self.read(|db| query::place(db, project, run))
+        self.read(|db| query::archive_position(db, project, run))
     }
 
     /// Returns the names of up to two runs whose UID starts with `beginning`.
@@ -320,7 +320,7 @@ let quarantine_dir = quarantine_path(&self.dir);
         if result.as_ref().is_err_and(ReadModelError::is_damage) {
             *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
             self.with_writer(|writer| writer.meta = None);
-            self.suspect.notify_one();
+            self.corruption_detected.notify_one();
         }
         result
     }

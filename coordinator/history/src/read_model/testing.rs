@@ -82,7 +82,7 @@ impl ReadModelFixture {
             readers: BTreeMap::new(),
             no_cache: false,
             priority: 0,
-            again: None,
+            resubmits: None,
             policy: Default::default(),
             pinned: BTreeMap::new(),
             data_trigger: None,
@@ -116,7 +116,7 @@ impl ReadModelFixture {
     /// Archives all finished runs and all events so far.
     pub(super) fn archive(&mut self) -> Vec<RunName> {
         let (project, state) = (self.project.clone(), self.state.clone());
-        let over: Vec<_> = state.runs.values().filter(|run| state.may_leave(run)).collect();
+        let over: Vec<_> = state.runs.values().filter(|run| state.is_run_archivable(run)).collect();
         let events = state.events.values().filter(|event| !state.has_archived(event));
         let parts = over.iter().flat_map(|run| {
             let tasks = state.tasks_of(run).map(|task| ArchiveRecord::Task(task.clone()));
@@ -132,13 +132,13 @@ impl ReadModelFixture {
         let command = ArchiveRuns {
             project,
             runs: runs.clone(),
-            copies,
+            copied_digest: copies,
             events_to,
             from,
             to: written.end,
             manifest: written.manifest,
             replicas: Vec::new(),
-            behind: None,
+            base_manifest: None,
         };
         self.apply(Command::ArchiveRuns(command));
         runs

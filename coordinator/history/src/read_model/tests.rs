@@ -74,7 +74,7 @@ fn read_model_matches_state_and_retains_events_state_dropped() {
             .state
             .run(&world.project, &row.name.parse().expect("a name"))
             .expect("it is known");
-        assert_eq!(*row, RunRow::of(run));
+        assert_eq!(*row, RunRow::for_live_run(run));
     }
     assert_eq!(cancelled.len(), runs.iter().filter(|run| run.state == "cancelled").count());
 }
@@ -403,7 +403,8 @@ fn rebuilt_read_model_includes_archived_runs() {
     assert!(rebuilt.0.items.len() > 60, "{}", rebuilt.0.items.len());
     assert_eq!(rebuilt, followed);
     for name in &archived {
-        let position = model.place(&world.project, &name.to_string()).expect("an answer");
+        let position =
+            model.archive_position(&world.project, &name.to_string()).expect("an answer");
         let (offset, created_ms) = position.expect("it is archived");
         let archive = &world.state.archives[&world.project];
         let told = read_archived_run_events(
@@ -423,7 +424,7 @@ fn rebuilt_read_model_includes_archived_runs() {
         let found = model.runs_by_uid(&world.project, &uid).expect("an answer");
         assert_eq!(found, [name.to_string()]);
     }
-    let newest = model.newest(&world.project, "", 7).expect("events");
+    let newest = model.newest_events(&world.project, "", 7).expect("events");
     assert_eq!(newest, rebuilt.0.items[rebuilt.0.items.len() - 7..]);
     let archived_rows = model.archived_runs(&world.project, None, 1_000).expect("runs");
     assert!(archived_rows.iter().all(|row| row.summary().is_some_and(|run| run.name == row.name)));
@@ -457,7 +458,7 @@ fn read_model_skips_damaged_segment_and_indexes_remaining_archives() {
     let error = world.catch_up(&model).expect_err("it is told");
     assert!(matches!(error, ReadModelError::Archive(_)), "{error}");
     let is_found = |model: &ReadModel, runs: &[RunName], project: &ProjectName| {
-        let found = runs.iter().map(|run| model.place(project, &run.to_string()));
+        let found = runs.iter().map(|run| model.archive_position(project, &run.to_string()));
         found.map(|place| place.expect("an answer").is_some()).collect::<Vec<_>>()
     };
     assert_eq!(is_found(&model, &archived[0], &default), [false; 3]);

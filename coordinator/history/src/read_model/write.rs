@@ -13,10 +13,10 @@ use super::progress::ReadModelMeta;
 use super::row::RunRow;
 
 /// Maximum number of events per batch.
-pub(super) const BATCH: usize = 1_000;
+pub(super) const BATCH_EVENTS: usize = 1_000;
 
 /// Indexes one batch of the state's events. Returns `true` once `db` has caught up.
-pub(super) fn step(
+pub(super) fn index_next_batch(
     db: &sled::Db,
     meta: &mut ReadModelMeta,
     state: &State,
@@ -26,13 +26,13 @@ pub(super) fn step(
     }
 
     let events: Vec<_> =
-        state.events.range(meta.next..).take(BATCH).map(|(_, event)| event).collect();
+        state.events.range(meta.next..).take(BATCH_EVENTS).map(|(_, event)| event).collect();
     let Some(last) = events.last() else { return Ok(true) };
 
     let mut batch = ReadModelBatch::new(db, meta.clone());
     let mut runs = BTreeSet::new();
     for event in &events {
-        batch.event(state, event)?;
+        batch.add_event(state, event)?;
         if let (Some(project), Some(run)) = (&event.project, event.kind.run()) {
             runs.insert((project, run));
         }
@@ -40,9 +40,9 @@ pub(super) fn step(
 
     for (project, run) in runs {
         match state.run(project, run) {
-            Some(live_run) => batch.run(
+            Some(live_run) => batch.put_run(
                 project,
-                &RunRow::of(live_run),
+                &RunRow::for_live_run(live_run),
                 keys::run(project, live_run.created_at.0, live_run.uid),
             )?,
             // The run has since been archived, so take its final state from its events.
@@ -55,7 +55,7 @@ pub(super) fn step(
     }
 
     batch.meta.next = next_event_number(last.number);
-    let is_batch_full = events.len() == BATCH;
+    let is_batch_full = events.len() == BATCH_EVENTS;
     *meta = batch.write()?;
     Ok(!is_batch_full)
 }
@@ -87,11 +87,11 @@ fn skip_dropped_events(
     }
 
     let runs: Vec<_> = state.runs.values().collect();
-    for chunk in runs.chunks(BATCH) {
+    for chunk in runs.chunks(BATCH_EVENTS) {
         let mut batch = ReadModelBatch::new(db, meta.clone());
         for run in chunk {
             let key = keys::run(&run.project, run.created_at.0, run.uid);
-            batch.run(&run.project, &RunRow::of(run), key)?;
+            batch.put_run(&run.project, &RunRow::for_live_run(run), key)?;
         }
         *meta = batch.write()?;
     }
@@ -130,7 +130,7 @@ impl<'a> ReadModelBatch<'a> {
     ///
     /// Events of archived runs are kept only in the archive, because they would dominate the read
     /// model's size and thus its memory use. Events of deleted runs are not kept at all.
-    pub(super) fn event(
+    pub(super) fn add_event(
         &mut self,
         state: &State,
         event: &Arc<Event>,
@@ -167,7 +167,7 @@ impl<'a> ReadModelBatch<'a> {
         self.removed_runs.entry(project.clone()).or_default().insert(run.clone());
     }
 
-    pub(super) fn run(
+    pub(super) fn put_run(
         &mut self,
         project: &ProjectName,
         row: &RunRow,
@@ -210,7 +210,7 @@ impl<'a> ReadModelBatch<'a> {
 
     pub(super) fn write(mut self) -> Result<ReadModelMeta, ReadModelError> {
         for (project, runs) in &self.removed_runs {
-            self.pages.forget(project, runs)?;
+            self.pages.remove_runs(project, runs)?;
         }
         let added_pages = self.pages.write(&mut self.rows)?;
         self.meta.pages = self.meta.pages.saturating_add_signed(added_pages);

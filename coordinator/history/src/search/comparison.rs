@@ -4,13 +4,13 @@ use std::cmp::Ordering;
 use std::time::UNIX_EPOCH;
 
 use runyard_search::FieldValue;
-use runyard_support::shortened;
+use runyard_state::entity::TriggerKind;
+use runyard_support::truncate_with_ellipsis;
 
 use super::SearchError;
-use super::field::{RunField, nearest};
+use super::field::{RunField, closest_match};
 use super::row::SearchRow;
 use super::syntax::FilterOperator;
-use crate::run_trigger::TriggerKind;
 use crate::run_values::{compare_numbers, is_same_param};
 
 const STATES: &[&str] = &["queued", "running", "succeeded", "failed", "error", "cancelled"];
@@ -34,7 +34,10 @@ impl FieldComparison {
         text: &str,
     ) -> Result<Self, SearchError> {
         let invalid = |remedy: &str| {
-            SearchError(format!("invalid value `{}` for `{field}`; {remedy}", shortened(text, 100)))
+            SearchError(format!(
+                "invalid value `{}` for `{field}`; {remedy}",
+                truncate_with_ellipsis(text, 100)
+            ))
         };
         let exact_bounds = |number: Option<f64>, example: &str| match number {
             Some(number) => Ok(Some((number, number))),
@@ -62,10 +65,12 @@ impl FieldComparison {
                 let valid_values =
                     if field == RunField::State { STATES } else { TriggerKind::NAMES };
                 if !valid_values.contains(&text) {
-                    return Err(invalid(&match nearest(text, valid_values.iter().copied()) {
-                        Some(word) => format!("did you mean `{word}`?"),
-                        None => format!("use one of {}", valid_values.join(", ")),
-                    }));
+                    return Err(invalid(
+                        &match closest_match(text, valid_values.iter().copied()) {
+                            Some(word) => format!("did you mean `{word}`?"),
+                            None => format!("use one of {}", valid_values.join(", ")),
+                        },
+                    ));
                 }
                 None
             }

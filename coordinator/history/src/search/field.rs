@@ -3,11 +3,11 @@
 use std::fmt;
 
 use runyard_search::FieldValue;
-use runyard_support::shortened;
+use runyard_state::entity::TriggerKind;
+use runyard_support::truncate_with_ellipsis;
 
 use super::SearchError;
 use super::row::SearchRow;
-use crate::run_trigger::TriggerKind;
 
 /// A property of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,11 +75,11 @@ impl RunField {
 
         let groups = &["params", "metrics", "tags"][..if is_mlflow { 3 } else { 2 }];
         let names = named_fields.map(|(name, _)| *name);
-        let short_text = shortened(text, 100);
+        let short_text = truncate_with_ellipsis(text, 100);
         let suggestion = match key {
-            "" => nearest(text, names.clone()).map(str::to_owned),
-            _ => nearest(group, groups.iter().copied())
-                .map(|group| format!("{group}.{}", shortened(key, 100))),
+            "" => closest_match(text, names.clone()).map(str::to_owned),
+            _ => closest_match(group, groups.iter().copied())
+                .map(|group| format!("{group}.{}", truncate_with_ellipsis(key, 100))),
         };
         let remedy = match suggestion {
             Some(suggestion) => format!("did you mean `{suggestion}`?"),
@@ -96,7 +96,7 @@ impl RunField {
     }
 
     /// Returns the kind and the name of a field that only some runs have.
-    pub(super) fn user_defined(&self) -> Option<(&'static str, &str)> {
+    pub(super) fn kind_and_key(&self) -> Option<(&'static str, &str)> {
         match self {
             Self::Param(name) => Some(("parameter", name)),
             Self::Metric(name) => Some(("metric", name)),
@@ -108,7 +108,7 @@ impl RunField {
     /// Returns the field's values in `row`: none if the run lacks it, and several if several of its
     /// tasks have it. Times are in milliseconds.
     pub(super) fn values<'a>(&self, row: &'a SearchRow, now_ms: u64) -> Vec<FieldValue<'a>> {
-        let head = &row.head;
+        let head = &row.message;
         let (run, mlflow) = (head.run.as_ref(), head.mlflow.as_ref());
         let git = run.and_then(|run| run.git.as_ref());
         let trigger = run.and_then(|run| run.trigger.as_ref());
@@ -172,11 +172,11 @@ impl fmt::Display for RunField {
 }
 
 /// Returns the candidate that `word` is most likely a misspelling or a part of.
-pub(super) fn nearest<'a>(
+pub(super) fn closest_match<'a>(
     word: &str,
     candidates: impl Iterator<Item = &'a str>,
 ) -> Option<&'a str> {
-    let word = shortened(word, 200).to_lowercase();
+    let word = truncate_with_ellipsis(word, 200).to_lowercase();
     let similarity = |candidate: &str| {
         let candidate = candidate.to_lowercase();
         let is_close = strsim::osa_distance(&word, &candidate) <= 1

@@ -47,7 +47,7 @@ impl SearchOrder {
             let values = values.filter_map(|value| sort_value(field, value));
             values.min_by(|a, b| a.compare(b, *is_ascending))
         });
-        SortPosition(values.collect(), row.head.created_ms, row.head.target.clone())
+        SortPosition(values.collect(), row.message.created_ms, row.message.target.clone())
     }
 
     /// Orders two positions. In either direction, runs without a value come last.
@@ -84,7 +84,7 @@ fn sort_value(field: &RunField, value: FieldValue<'_>) -> Option<SortValue> {
         FieldValue::Missing | FieldValue::Text("") => return None,
         FieldValue::Text(text) => text,
     };
-    if let (Some(_), Ok(value)) = (field.user_defined(), text.parse()) {
+    if let (Some(_), Ok(value)) = (field.kind_and_key(), text.parse()) {
         return number(value);
     }
 

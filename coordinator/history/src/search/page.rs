@@ -6,11 +6,11 @@ use std::collections::HashMap;
 use prost::Message as _;
 use runyard_proto::v1::{ExperimentRun, SearchRunsRequest, SearchRunsResponse};
 use runyard_search::{FieldValue, SearchPage};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 
 use super::SearchError;
 use super::comparison::FieldComparison;
-use super::field::{RunField, nearest};
+use super::field::{RunField, closest_match};
 use super::order::{SearchOrder, SortPosition};
 use super::row::SearchRow;
 use super::syntax::split_filter;
@@ -77,7 +77,7 @@ impl RunSearch {
         let used_fields =
             order.fields().chain(comparisons.iter().map(|comparison| &comparison.field));
         let unseen_fields = distinct(
-            used_fields.chain(&requested_columns).filter(|field| field.user_defined().is_some()),
+            used_fields.chain(&requested_columns).filter(|field| field.kind_and_key().is_some()),
         );
         let token = Some(&request.page_token).filter(|token| !token.is_empty());
         Ok(Self {
@@ -116,7 +116,8 @@ impl RunSearch {
             self.all_names.count(&row);
         }
 
-        let is_match = (!self.is_active_only || matches!(&*row.head.state, "queued" | "running"))
+        let is_match = (!self.is_active_only
+            || matches!(&*row.message.state, "queued" | "running"))
             && self.comparisons.iter().all(|comparison| comparison.holds(&row, self.now_ms))
             && (self.lowercase_text.is_empty() || row.contains(&self.lowercase_text));
         if !is_match {
@@ -153,7 +154,7 @@ impl RunSearch {
         let runs = self.rows.into_iter().map(|(position, mut row)| {
             let cell =
                 |field: &RunField| (field.to_string(), column_text(field, &row, self.now_ms));
-            row.head.columns = self.columns.iter().map(cell).collect();
+            row.message.columns = self.columns.iter().map(cell).collect();
             (position, row.into_message())
         });
         let mut page_bytes = 0;
@@ -216,13 +217,13 @@ impl NameCounts {
         };
         row.values.params_by_key().for_each(|(key, _)| add(&mut self.params, &key));
         row.values.metrics_by_key().for_each(|(key, _)| add(&mut self.metrics, &key));
-        let tags = row.head.mlflow.iter().flat_map(|info| info.tags.keys());
+        let tags = row.message.mlflow.iter().flat_map(|info| info.tags.keys());
         tags.for_each(|key| add(&mut self.tags, key));
     }
 
     /// Returns the error for a field that none of the counted runs has.
     fn not_found(&self, field: &RunField) -> SearchError {
-        let (kind, name) = field.user_defined().unwrap_or_default();
+        let (kind, name) = field.kind_and_key().unwrap_or_default();
         let (group_counts, group) = match field {
             RunField::Param(_) => (&self.params, "params"),
             RunField::Metric(_) => (&self.metrics, "metrics"),
@@ -233,7 +234,7 @@ impl NameCounts {
         let other_group = groups.into_iter().find(|(_, counts)| counts.contains_key(name));
         let suggestion = other_group.map(|(group, _)| (group, name));
         let remedy = match suggestion
-            .or_else(|| Some((group, nearest(name, by_frequency(group_counts))?)))
+            .or_else(|| Some((group, closest_match(name, by_frequency(group_counts))?)))
         {
             Some((group, name)) => format!("did you mean `{group}.{name}`?"),
             None if group_counts.is_empty() => format!("no run has any {kind} yet"),
@@ -242,7 +243,10 @@ impl NameCounts {
                 format!("the most common are {}", common_names.join(", "))
             }
         };
-        SearchError(format!("no run has the {kind} `{}`; {remedy}", shortened(name, 100)))
+        SearchError(format!(
+            "no run has the {kind} `{}`; {remedy}",
+            truncate_with_ellipsis(name, 100)
+        ))
     }
 }
 

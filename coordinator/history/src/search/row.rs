@@ -8,7 +8,7 @@ use crate::run_values::RunValues;
 #[derive(Debug, Clone, Default)]
 pub struct SearchRow {
     /// The run's message, without parameters and metrics.
-    pub head: v1::ExperimentRun,
+    pub message: v1::ExperimentRun,
     pub values: RunValues,
 }
 
@@ -23,7 +23,7 @@ impl SearchRow {
             run: Some(run),
             ..v1::ExperimentRun::default()
         };
-        Self { head, values }
+        Self { message: head, values }
     }
 
     /// Returns the run's message with its parameters and metrics.
@@ -32,13 +32,13 @@ impl SearchRow {
         v1::ExperimentRun {
             params: params.map(|(key, value)| (key.into_owned(), value.clone())).collect(),
             metrics: metrics.map(|(key, value)| (key.into_owned(), *value)).collect(),
-            ..self.head
+            ..self.message
         }
     }
 
     /// Returns whether the run's name, branch, commit, commit message or user contains `lowercase_text`.
     pub(super) fn contains(&self, lowercase_text: &str) -> bool {
-        let head = &self.head;
+        let head = &self.message;
         let git = head.run.iter().flat_map(|run| &run.git);
         [&head.target, &head.label]
             .into_iter()

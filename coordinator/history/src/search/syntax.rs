@@ -1,7 +1,7 @@
 //! Splits a filter, such as `params.lr < 0.01 and branch = main`, into its comparisons.
 
 use runyard_search::Comparator;
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 
 use super::SearchError;
 
@@ -85,6 +85,9 @@ fn split_value(text: &str) -> Result<(&str, &str), SearchError> {
 fn expected(expectation: &str, remainder: &str) -> SearchError {
     SearchError(match remainder {
         "" => format!("invalid filter: expected {expectation} at its end"),
-        _ => format!("invalid filter: expected {expectation} at `{}`", shortened(remainder, 40)),
+        _ => format!(
+            "invalid filter: expected {expectation} at `{}`",
+            truncate_with_ellipsis(remainder, 40)
+        ),
     })
 }

@@ -1,9 +1,9 @@
 //! Tests searches over a few runs.
 
 use runyard_proto::v1::{self, SearchRunsRequest, SearchRunsResponse};
+use runyard_state::entity::TriggerKind;
 
 use super::{RunSearch, SearchError, SearchRow};
-use crate::run_trigger::TriggerKind;
 use crate::run_values::RunValues;
 
 /// 2026-01-01.
@@ -84,7 +84,7 @@ fn filters_select_runs_newest_first() {
 fn runs_that_an_alarm_started_can_be_searched() {
     let mut alarm_run = row(2, "1", &[]);
     let trigger = v1::Trigger { kind: TriggerKind::Alarm.name().into(), ..Default::default() };
-    alarm_run.head.run.as_mut().expect("a pipeline run").trigger = Some(trigger);
+    alarm_run.message.run.as_mut().expect("a pipeline run").trigger = Some(trigger);
 
     let request = SearchRunsRequest { filter: "trigger = alarm".into(), ..Default::default() };
     let mut search = RunSearch::new(&request, START_MS).expect("a valid filter");

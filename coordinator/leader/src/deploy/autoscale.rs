@@ -23,7 +23,8 @@ pub(super) fn scale(
     let concurrency = expected_concurrency(soft_state, state, deployment, revision);
 
     // A rollout compares two revisions, and a rollback needs the old one running.
-    let mut needed = replicas_for(rule, concurrency).max((deployment.live().count() > 1).into());
+    let mut needed =
+        replicas_for(rule, concurrency).max((deployment.live_revisions().count() > 1).into());
     // A gateway that is silent may have any load.
     let all_gateways_reported = gateway_reports(soft_state, state, deployment, revision).len()
         == routes::gateways(state).count();
@@ -32,18 +33,19 @@ pub(super) fn scale(
     }
 
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
-    let replicas = soft_state
-        .serving(|memory| memory.peak_need(key, current, needed, now, rule.scale_down_after));
+    let replicas = soft_state.with_serving_memory(|memory| {
+        memory.peak_need(key, current, needed, now, rule.scale_down_after)
+    });
     // Leave free capacity to a rollout that has yet to get its first replicas.
     let yields_to_rollout = deployment
-        .rolling()
+        .rolling_revision()
         .is_some_and(|rolling| unplaced_replicas(state, deployment, rolling).next().is_some());
     let replicas = if yields_to_rollout { replicas.min(current.max(1)) } else { replicas };
 
     // A replica that was wanted again while it was stopping.
     let must_restart =
         state.replicas(&deployment.project, &deployment.name, revision.number).any(|task| {
-            revision.wants(task)
+            revision.wants_replica(task)
                 && matches!(task.state, TaskState::Cancelled | TaskState::Succeeded)
         });
     (replicas != current || must_restart)
@@ -76,7 +78,7 @@ pub(super) fn is_serving_unplaced(state: &State, deployment: &Deployment) -> boo
     let serving = deployment.serving.and_then(|number| deployment.revision(number));
     serving.filter(|serving| serving.spec.options.autoscale.is_some()).is_some_and(|serving| {
         let mut replicas = state.replicas(&deployment.project, &deployment.name, serving.number);
-        !replicas.any(|task| serving.wants(task) && task.state == TaskState::Active)
+        !replicas.any(|task| serving.wants_replica(task) && task.state == TaskState::Active)
     })
 }
 
@@ -110,7 +112,7 @@ pub(super) fn expected_concurrency(
             .sum()
     };
     let total: u64 = deployment
-        .live()
+        .live_revisions()
         .filter(|revision| deployment.weight_of(revision) > 0)
         .map(reported_concurrency)
         .sum();

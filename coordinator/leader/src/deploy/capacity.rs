@@ -7,7 +7,9 @@
 use std::sync::Arc;
 
 use runyard_pipeline::{Deploy, RolloutStep, Stage};
-use runyard_scheduler::{Availability, ClusterSnapshot, Demand, PassOptions, gain, schedule};
+use runyard_scheduler::{
+    Availability, ClusterSnapshot, Demand, PassOptions, schedule, tasks_unblocked_by,
+};
 use runyard_state::entity::{Deployment, Eligibility, Liveness, Revision, RevisionState};
 use runyard_state::{Command, EventKind, RevisionOutcome, RevisionStep, RevisionUpdate, State};
 use runyard_types::{DeploymentName, DurationMs, Parent, ProjectName, Resources, TaskKey};
@@ -16,8 +18,8 @@ use super::autoscale::{expected_concurrency, is_serving_unplaced, unplaced_repli
 use super::commands::{advance, report, update};
 use super::rollout::can_retire_warm_revision;
 use crate::old_agents::mark_old_agents;
-use crate::scheduling::demands::{demand, demands};
-use crate::scheduling::placement::{cluster, emptied, without};
+use crate::scheduling::demands::{demand, ready_demands};
+use crate::scheduling::placement::{cluster_snapshot, without_allocations, without_attempts};
 use crate::scheduling::sharing::add_sharing;
 use crate::soft_state::LeaderSoftState;
 
@@ -41,14 +43,15 @@ pub(super) fn free_capacity(
     state: &State,
     now: DurationMs,
 ) -> Option<Command> {
-    let queue = demands(state, now, 1).list;
+    let queue = ready_demands(state, now, 1).demands;
     if queue.is_empty() {
         return None;
     }
 
     // Count stopping attempts as already freed, so that nothing else is evicted for the same
     // demand.
-    let mut fleet = without(state, cluster(state), |_, attempt| attempt.stop.is_some());
+    let mut fleet =
+        without_attempts(state, cluster_snapshot(state), |_, attempt| attempt.stop.is_some());
     mark_old_agents(soft_state, &mut fleet);
     add_sharing(soft_state, state, now, &mut fleet);
     evict_warm_revision(soft_state, state, now, &fleet, &queue)
@@ -76,16 +79,17 @@ fn evict_warm_revision(
 
     let options = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
     warm.into_iter().find_map(|(deployment, revision)| {
-        let fleet_after = without(state, fleet.clone(), |task, _| {
+        let fleet_after = without_attempts(state, fleet.clone(), |task, _| {
             is_replica_of(task, deployment, revision.number)
         });
         let is_protected = now.0.saturating_sub(revision.since.0) < WARM_PROTECTION.0;
-        let next_revision = deployment.rolling().map(|rolling| rolling.number);
-        let task = gain(fleet, &fleet_after, queue, &options).into_iter().find(|task| {
-            !is_protected
-                || next_revision
-                    .is_some_and(|next_revision| is_replica_of(task, deployment, next_revision))
-        })?;
+        let next_revision = deployment.rolling_revision().map(|rolling| rolling.number);
+        let task =
+            tasks_unblocked_by(fleet, &fleet_after, queue, &options).into_iter().find(|task| {
+                !is_protected
+                    || next_revision
+                        .is_some_and(|next_revision| is_replica_of(task, deployment, next_revision))
+            })?;
 
         let beneficiary = if task.project == deployment.project {
             task.to_string()
@@ -110,8 +114,9 @@ fn make_capacity_for_rollout(
     queue: &[Demand],
 ) -> Option<Command> {
     state.deployments.values().find_map(|deployment| {
-        let rolling =
-            deployment.rolling().filter(|revision| revision.state == RevisionState::Starting)?;
+        let rolling = deployment
+            .rolling_revision()
+            .filter(|revision| revision.state == RevisionState::Starting)?;
         let serving = deployment.revision(deployment.serving?)?;
         if rolling.progress.paused_by.is_some()
             || !(queue.iter().any(|demand| is_replica_of(&demand.key, deployment, rolling.number))
@@ -125,7 +130,7 @@ fn make_capacity_for_rollout(
         let mut empty_fleet = if is_within_grace {
             expected_empty_fleet(state, now)
         } else {
-            emptied(cluster(state))
+            without_allocations(cluster_snapshot(state))
         };
         mark_old_agents(soft_state, &mut empty_fleet);
         let waiting: Vec<Demand> =
@@ -139,7 +144,7 @@ fn make_capacity_for_rollout(
             return Some(report(deployment, rolling.number, failed, 0, 0));
         }
 
-        let fleet_after = without(state, fleet.clone(), |task, _| {
+        let fleet_after = without_attempts(state, fleet.clone(), |task, _| {
             is_replica_of(task, deployment, serving.number)
         });
         // Stopping the serving revision is useless if other work also holds the capacity.
@@ -163,7 +168,7 @@ fn scale_down_serving(
             is_replica_of(task, deployment, serving.number)
                 && task.index >= Some(*remaining_replicas)
         };
-        all_fit(&without(state, fleet.clone(), |task, _| is_removed(task)), waiting)
+        all_fit(&without_attempts(state, fleet.clone(), |task, _| is_removed(task)), waiting)
     };
     let counts: Vec<u32> = (serving.spec.replicas..serving.wanted_replicas()).collect();
     let replicas = *counts.get(counts.partition_point(fits_beside).checked_sub(1)?)?;
@@ -182,7 +187,7 @@ pub fn rollout_capacity_warning(
 ) -> Option<String> {
     let deployment = state.deployment(project, &deploy.name)?;
     let serving = deployment.revision(deployment.serving?)?;
-    let next_revision = deployment.newest() + 1;
+    let next_revision = deployment.newest_revision_number() + 1;
     let in_container = stage.image.is_some();
     let new_demands = identical_demands(
         deployment,
@@ -194,7 +199,7 @@ pub fn rollout_capacity_warning(
     let old_demands = replica_demands(deployment, serving);
 
     // Use only the current capacity, because unavailable nodes may never return.
-    let fleet = emptied(cluster(state));
+    let fleet = without_allocations(cluster_snapshot(state));
     // A revision that does not fit even alone is reported like any other stage that does not fit.
     if !all_fit(&fleet, &new_demands) || all_fit(&fleet, &[old_demands, new_demands].concat()) {
         return None;
@@ -297,7 +302,7 @@ fn all_fit(fleet: &ClusterSnapshot, demands: &[Demand]) -> bool {
 /// Returns the empty fleet, including capacity that is likely to return soon. That excludes
 /// draining nodes and nodes that have been away for `OUTAGE_GRACE`.
 fn expected_empty_fleet(state: &State, now: DurationMs) -> ClusterSnapshot {
-    let mut fleet = emptied(cluster(state));
+    let mut fleet = without_allocations(cluster_snapshot(state));
     for node in state.nodes.values() {
         let is_away = node.liveness != Liveness::Ready
             && now.0.saturating_sub(node.liveness_since.0) >= OUTAGE_GRACE.0;

@@ -28,7 +28,7 @@ pub(super) fn report(
         project,
         deployment,
         revision,
-        what: outcome,
+        outcome,
         requests,
         errors,
     })

@@ -3,7 +3,7 @@
 use runyard_proto::agent::{RevisionReport, WorkerReport};
 use runyard_state::entity::{Attempt, Deployment, Revision, Task};
 use runyard_state::{Command, RevisionUpdate, State};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::{AttemptKey, DurationMs, WorkerKey};
 
 use super::commands::update;
@@ -86,7 +86,7 @@ pub(super) fn timed_out_attempt(
         let report = worker_report(soft_state, task, attempt).filter(|report| !report.ready)?;
         let detail = match report.not_ready.as_str() {
             "" => "its check has not finished".to_owned(),
-            detail => shortened(detail, DETAIL_BYTES_MAX),
+            detail => truncate_with_ellipsis(detail, DETAIL_BYTES_MAX),
         };
         let key = AttemptKey { task: task.key.clone(), number: attempt.number };
         (uptime(now, state, attempt) >= timeout)
@@ -126,7 +126,7 @@ fn worker_report(
     attempt: &Attempt,
 ) -> Option<WorkerReport> {
     let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
-    soft_state.worker(&WorkerKey { attempt, rank: 0 })
+    soft_state.worker_report(&WorkerKey { attempt, rank: 0 })
 }
 
 fn uptime(now: DurationMs, state: &State, attempt: &Attempt) -> DurationMs {

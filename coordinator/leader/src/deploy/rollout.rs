@@ -3,7 +3,7 @@
 use runyard_proto::agent::RevisionReport;
 use runyard_state::entity::{Deployment, Revision, RevisionState, TaskState};
 use runyard_state::{Command, RevisionOutcome, RevisionStep, RevisionUpdate, State, StopAttempt};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, DurationMs, Protocol};
 
 use super::commands::{advance, report, update};
@@ -25,7 +25,7 @@ pub(super) fn next_command(
     deployment: &Deployment,
     revision: &Revision,
 ) -> (Option<Command>, Option<u64>) {
-    let reports = soft_state.revision(&(
+    let reports = soft_state.revision_reports(&(
         deployment.project.clone(),
         deployment.name.clone(),
         revision.number,
@@ -134,7 +134,8 @@ impl ObservedRevision<'_> {
         let ended_reason = state
             .replicas(&deployment.project, &deployment.name, revision.number)
             .filter(|task| {
-                revision.wants(task) && !(has_autoscale && task.state == TaskState::Cancelled)
+                revision.wants_replica(task)
+                    && !(has_autoscale && task.state == TaskState::Cancelled)
             })
             .find(|task| task.state.is_final())
             .map(|task| format!("replica {} ended: {}", task.key, task.reason));
@@ -156,7 +157,7 @@ impl ObservedRevision<'_> {
             attempt,
             cause: Cause::Failure,
             reason,
-            give_back: false,
+            requeue: false,
         }))
     }
 
@@ -200,14 +201,14 @@ impl ObservedRevision<'_> {
             .reports
             .iter()
             .find(|report| !report.alarm.is_empty() && report.watch_epoch == epoch)?;
-        Some(shortened(&report.alarm, REASON_BYTES_MAX))
+        Some(truncate_with_ellipsis(&report.alarm, REASON_BYTES_MAX))
     }
 
     fn retire_warm(&self) -> Option<Command> {
         let Self { soft_state, state, deployment, revision, elapsed_ms, .. } = *self;
         // Only the newest warm revision is kept for rollback. An older one would only tie up
         // capacity.
-        let has_newer = (deployment.live())
+        let has_newer = (deployment.live_revisions())
             .any(|other| other.number > revision.number && other.state == RevisionState::Warm);
         // A worker fetches its own work, so it cannot stand by.
         let should_retire = has_newer

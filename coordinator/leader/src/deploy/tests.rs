@@ -71,8 +71,8 @@ fn deployment(latch: u32, revisions: Vec<Revision>) -> Deployment {
         revisions,
         latch,
         removed: 0,
-        made_room: None,
-        leaving: None,
+        stopped_for_capacity: None,
+        rolling_back_from: None,
         keys: None,
         last_alarm_run: None,
         approval: None,
@@ -113,7 +113,7 @@ fn state(deployment: &Deployment) -> State {
         until: None,
         reach: Default::default(),
         taints: Default::default(),
-        chains: false,
+        supports_prefetch: false,
         trouble: None,
         workers: Vec::new(),
     };
@@ -212,7 +212,7 @@ fn gateway_rollback_is_recorded_before_warm_revision_can_retire() {
     let Some(Command::ReportRevision(report)) = due(&live, &deployment, 2) else {
         panic!("the rollback is taken in")
     };
-    let RevisionOutcome::RolledBack { reason, affected } = report.what else {
+    let RevisionOutcome::RolledBack { reason, affected } = report.outcome else {
         panic!("a rollback")
     };
     assert_eq!((reason.as_str(), affected), ("31 of 40 requests failed", 31));
@@ -267,5 +267,7 @@ fn canary_reported_failed_by_gateway_is_not_promoted() {
     let Some(Command::ReportRevision(report)) = due(&live, &deployment, 2) else {
         panic!("it is taken back")
     };
-    assert!(matches!(report.what, RevisionOutcome::RolledBack { reason, .. } if reason == detail));
+    assert!(
+        matches!(report.outcome, RevisionOutcome::RolledBack { reason, .. } if reason == detail)
+    );
 }

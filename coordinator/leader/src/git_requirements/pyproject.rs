@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use toml::Value;
 
-use super::joined;
+use super::resolve_path;
 
 /// What a project inherits from its uv workspace.
 pub(super) struct UvWorkspace {
@@ -109,7 +109,7 @@ fn source_line(
         let member_name = package_name(dependency);
         workspace?.members.iter().find(|(_, name)| *name == member_name)?.0.clone()
     } else {
-        joined(base, text("path")?)
+        resolve_path(base, text("path")?)
     };
     Some(format!("-e ./{folder}[{}]", extras(dependency).collect::<Vec<_>>().join(",")))
 }

@@ -1,4 +1,4 @@
-use super::{decode, of_stage};
+use super::{decode, unpinned_in_stage};
 
 const PROJECT: &str = r#"
 [project]
@@ -43,7 +43,7 @@ fn found(source: &str) -> Vec<String> {
     let text = format!("version: 2\nname: p\nstages:\n  a: {{ run: x, python: {source} }}\n");
     let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
     let mut read = |path: &str| Some(files.iter().find(|(own, _)| *own == path)?.1.to_owned());
-    let keys = of_stage(&pipeline.stages[0], &files.map(|(path, _)| path), &mut read);
+    let keys = unpinned_in_stage(&pipeline.stages[0], &files.map(|(path, _)| path), &mut read);
     keys.iter().map(|key| key.replace("https://h/", "")).collect()
 }
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
+use runyard_pipeline::{PathPatterns, PatternDialect};
 use toml::Value;
 
 use super::pyproject::{UvWorkspace, lookup, parse, project_name, strings};
-use super::{FILES_MAX, folder_of, joined};
+use super::{FILES_MAX, folder_of, resolve_path};
 
 /// The uv workspaces of a snapshot. Each is read at most once.
 pub(super) struct UvWorkspaces<'a> {
@@ -56,7 +56,7 @@ fn read_workspace(
     projects: &[&str],
     read: &mut dyn FnMut(&str) -> Option<String>,
 ) -> Option<UvWorkspace> {
-    let mut read_project = |folder: &str| parse(&read(&joined(folder, "pyproject.toml"))?);
+    let mut read_project = |folder: &str| parse(&read(&resolve_path(folder, "pyproject.toml"))?);
     let file = read_project(root)?;
     let table = lookup(&file, &["tool", "uv", "workspace"])?;
     let included = globs(table.get("members"));
@@ -65,7 +65,7 @@ fn read_workspace(
     let mut members = vec![(root.to_owned(), project_name(&file).unwrap_or_default())];
     for &folder in projects.iter().filter(|folder| **folder != root) {
         let Ok(relative_path) = Path::new(folder).strip_prefix(root) else { continue };
-        if included.is_match(relative_path) && !excluded.is_match(relative_path) {
+        if included.matches(relative_path) && !excluded.matches(relative_path) {
             let name = read_project(folder).as_ref().and_then(project_name);
             members.push((folder.to_owned(), name.unwrap_or_default()));
         }
@@ -75,12 +75,7 @@ fn read_workspace(
     Some(UvWorkspace { folder: root.to_owned(), sources, members })
 }
 
-fn globs(patterns: Option<&Value>) -> GlobSet {
-    let mut set = GlobSetBuilder::new();
-    for pattern in strings(patterns) {
-        if let Ok(glob) = GlobBuilder::new(&joined("", pattern)).literal_separator(true).build() {
-            set.add(glob);
-        }
-    }
-    set.build().unwrap_or_else(|_| GlobSet::empty())
+fn globs(patterns: Option<&Value>) -> PathPatterns {
+    let patterns: Vec<_> = strings(patterns).map(|pattern| resolve_path("", pattern)).collect();
+    PathPatterns::lenient(PatternDialect::Plain, &patterns)
 }

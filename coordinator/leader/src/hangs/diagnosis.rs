@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use runyard_proto::agent::{ProcessState, WorkerStacks};
 use runyard_state::entity::HangDiagnosis;
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::{DurationMs, NodeName};
 
 use super::links::explain_cuts;
@@ -66,9 +66,9 @@ pub(super) fn diagnose(
     // What affects every node is no reason to avoid one.
     let affects_every_node = avoid.len() >= evidence.workers.len() + exited.len();
     HangDiagnosis {
-        summary: shortened(&summary, TEXT_BYTES_MAX),
+        summary: truncate_with_ellipsis(&summary, TEXT_BYTES_MAX),
         stacks: stored_groups(&groups),
-        note: shortened(&missing_stacks(evidence).unwrap_or_default(), TEXT_BYTES_MAX),
+        note: truncate_with_ellipsis(&missing_stacks(evidence).unwrap_or_default(), TEXT_BYTES_MAX),
         avoid: if affects_every_node { BTreeSet::new() } else { avoid },
     }
 }

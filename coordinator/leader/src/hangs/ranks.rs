@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_proto::agent::RankStack;
 use runyard_state::entity::StackGroup;
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::NodeName;
 
 /// Maximum number of items that a sentence lists.
@@ -46,8 +46,11 @@ pub(super) fn group_by_stack<'a>(ranks: &[PlacedRank<'a>]) -> Vec<RankGroup<'a>>
 pub(super) fn stored_groups(groups: &[RankGroup<'_>]) -> Vec<StackGroup> {
     let Some((largest, others)) = groups.split_last() else { return Vec::new() };
     let to_stored = |group: &RankGroup<'_>| {
-        let mut frames: Vec<_> =
-            group.frames.iter().map(|frame| shortened(frame, FRAME_BYTES_MAX)).collect();
+        let mut frames: Vec<_> = group
+            .frames
+            .iter()
+            .map(|frame| truncate_with_ellipsis(frame, FRAME_BYTES_MAX))
+            .collect();
         let middle = INNER_FRAMES_MAX..frames.len().saturating_sub(OUTER_FRAMES_MAX);
         if middle.len() > 1 {
             let gap = format!("… {} more frames", middle.len());

@@ -5,7 +5,7 @@ use runyard_test_state::StateFixture;
 use runyard_types::{DurationMs, Outcome};
 
 use super::*;
-use crate::scheduling::demands::demands;
+use crate::scheduling::demands::ready_demands;
 
 const REDUCE: &str = "all_reduce (torch/distributed/distributed_c10d.py:9)";
 const BARRIER: &str = "barrier (torch/distributed/distributed_c10d.py:7)";
@@ -131,8 +131,8 @@ fn retry_avoids_the_blamed_node_for_a_limited_time() {
     env.ok(conclusion(&env, &key, Progress::Stalled).expect("a hang"));
     let outcome = Outcome::Ended { cause: Cause::Error, reason: "it hung".into() };
     env.finish(key, outcome, 0, TaskResult::default());
-    let after = |ms| demands(&env.state, DurationMs(env.state.clock.elapsed.0 + ms), 1);
-    assert_eq!(after(60_000).list[0].avoid, [(node(1), None)].into());
-    assert!(after(60_000).next.is_some());
-    assert!(after(3_600_000).list[0].avoid.is_empty());
+    let after = |ms| ready_demands(&env.state, DurationMs(env.state.clock.elapsed.0 + ms), 1);
+    assert_eq!(after(60_000).demands[0].avoid, [(node(1), None)].into());
+    assert!(after(60_000).next_ready_in.is_some());
+    assert!(after(3_600_000).demands[0].avoid.is_empty());
 }

@@ -25,7 +25,7 @@ pub(super) enum StageOutlook {
 pub struct StageOutlooks(BTreeMap<StageName, StageOutlook>);
 
 impl StageOutlooks {
-    pub fn of(state: &State, run: &Run) -> Self {
+    pub fn for_run(state: &State, run: &Run) -> Self {
         let mut outlooks = Self(BTreeMap::new());
         for stage in run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
             outlooks.0.insert(stage.name.clone(), outlooks.predict(state, run, stage));
@@ -37,7 +37,7 @@ impl StageOutlooks {
     ///
     /// It is undecided only if all of theirs are. A stage that will be skipped still waits for the
     /// built-in stage, and an undecided one may wait for that stage in turn.
-    pub(super) fn of_built_in(&self, run: &Run, name: &StageName) -> StageOutlook {
+    pub(super) fn built_in_outlook(&self, run: &Run, name: &StageName) -> StageOutlook {
         let is_waiting_consumer = |stage: &&Stage| {
             stage.needs.contains(name)
                 && run.stages.get(&stage.name).is_some_and(|progress| progress.waiting > 0)

@@ -6,7 +6,7 @@ use runyard_pipeline::{
 use runyard_proto::agent::HubSnapshot;
 use runyard_state::State;
 use runyard_state::entity::{ResolvedSource, Run, Task, TaskState};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, Digest, StageName};
 
 /// Maximum length of a built-in stage's error in the reason of each task that it keeps from running.
@@ -27,7 +27,7 @@ pub(crate) fn unprepared_reason(
     let mut skipped_need = None;
     for (need, task) in built_in_needs.filter_map(|need| Some((need, only_task(state, run, need)?)))
     {
-        let cause = shortened(&task.reason, CAUSE_BYTES_MAX);
+        let cause = truncate_with_ellipsis(&task.reason, CAUSE_BYTES_MAX);
         match task.state {
             TaskState::Failed | TaskState::Error => {
                 return Ok(Some(format!("{need} failed: {cause}")));

@@ -25,9 +25,9 @@ const KEY_VERSION: u32 = 1;
 /// What the state alone determines about the waiting task of a built-in stage.
 #[derive(Debug)]
 pub enum PreparationReadiness {
-    Is(Resolution),
+    Resolved(Resolution),
     /// It is not yet known whether any stage will use the input.
-    Later,
+    Undecided,
     Runs(PreparationWork),
 }
 
@@ -60,8 +60,8 @@ pub fn preparation_readiness(
         return Err((Cause::Cancelled, reason.clone()));
     }
 
-    let skip = |reason: String| Ok(PreparationReadiness::Is(Resolution::Skip { reason }));
-    let outlook = outlooks.of_built_in(run, &stage.name);
+    let skip = |reason: String| Ok(PreparationReadiness::Resolved(Resolution::Skip { reason }));
+    let outlook = outlooks.built_in_outlook(run, &stage.name);
     if outlook == StageOutlook::Skipped {
         return skip("no stage that runs uses the input".to_owned());
     }
@@ -70,7 +70,7 @@ pub fn preparation_readiness(
     }
     // A pin records the source as it is when the run starts.
     if outlook == StageOutlook::Undecided && preparation.step != PreparationStep::Pin {
-        return Ok(PreparationReadiness::Later);
+        return Ok(PreparationReadiness::Undecided);
     }
 
     let inputs = resolve_inputs(state, run, stage, preparation)?;
@@ -140,7 +140,7 @@ fn resolve_inputs(
             let mount_source = |path: &str| ResolvedSource::Mount {
                 path: path.into(),
                 digest: false,
-                found: None,
+                fingerprint: None,
             };
             (manifest, mount.map(mount_source))
         }
@@ -168,7 +168,7 @@ fn resolve_inputs(
 /// `key`, or that is worth waiting for.
 ///
 /// A finished task counts because its cache entry is written only after it has succeeded.
-pub fn same_fetch<'a>(state: &'a State, task: &Task, key: Digest) -> Option<&'a Task> {
+pub fn task_with_same_fetch<'a>(state: &'a State, task: &Task, key: Digest) -> Option<&'a Task> {
     let runs = state.runs.values().filter(|run| run.project == task.key.project);
     // Like a fork's cache entries, its results are never used by another run.
     let mut runs = runs.filter(|run| !run.state.is_final() && !run.policy.is_fork());
@@ -193,7 +193,7 @@ pub fn same_fetch<'a>(state: &'a State, task: &Task, key: Digest) -> Option<&'a 
 
 /// Makes the built-in stages of a stored run's pipeline restore the pins and contents of that run.
 /// `result_of` returns the result of a stage that succeeded in it.
-pub fn keep_recorded<'a>(
+pub fn restore_recorded_results<'a>(
     pipeline: &mut Pipeline,
     result_of: impl Fn(&StageName) -> Option<&'a TaskResult>,
 ) {

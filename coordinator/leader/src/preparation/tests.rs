@@ -36,7 +36,7 @@ fn readiness(env: &StateFixture, key: &str) -> PreparationReadiness {
     let run = run_of(env, key);
     let stage = run.pipeline.stage(key.split_once('/').expect("a stage").1).expect("it exists");
     let preparation = stage.preparation.as_deref().expect("it is built in");
-    let outlooks = StageOutlooks::of(&env.state, run);
+    let outlooks = StageOutlooks::for_run(&env.state, run);
     preparation_readiness(&env.state, run, (stage, preparation), &outlooks).expect("no failure")
 }
 
@@ -104,7 +104,8 @@ fn pipelines_share_one_fetch_but_not_with_a_fork() {
     }
     let key = work(&env, "two-1/rows.fetch").key;
     let other = |env: &StateFixture| {
-        same_fetch(&env.state, &env.state.tasks[&task("two-1/rows.fetch")], key).map(|it| it.state)
+        task_with_same_fetch(&env.state, &env.state.tasks[&task("two-1/rows.fetch")], key)
+            .map(|it| it.state)
     };
     queue(&mut env, "fork-1/data.fetch");
     assert_eq!(other(&env), None);
@@ -146,7 +147,7 @@ fn failed_check_skips_even_a_stage_that_always_runs() {
     queue(&mut env, "p-1/data.fetch");
     succeed(&mut env, "p-1/data.fetch", "files");
     fail(&mut env, "p-1/data.check", "2 rows");
-    let TaskReadiness::Is(Resolution::Skip { reason }) = consumer(&env, "p-1/a") else {
+    let TaskReadiness::Resolved(Resolution::Skip { reason }) = consumer(&env, "p-1/a") else {
         panic!("it runs")
     };
     assert_eq!(reason, "data.check failed: 2 rows");
@@ -159,20 +160,20 @@ fn nothing_is_fetched_for_a_skipped_stage_until_it_is_retried() {
     submit(&mut env, "off", off);
     assert!(matches!(
         readiness(&env, "off-1/data.pin"),
-        PreparationReadiness::Is(Resolution::Skip { .. })
+        PreparationReadiness::Resolved(Resolution::Skip { .. })
     ));
 
     let late =
         "  a: { run: x }\n  b: { run: x, needs: a, if: success(), inputs: { data: SOURCE } }\n";
     submit(&mut env, "late", late);
     pin(&mut env, "late-1/data.pin");
-    assert!(matches!(readiness(&env, "late-1/data.fetch"), PreparationReadiness::Later));
+    assert!(matches!(readiness(&env, "late-1/data.fetch"), PreparationReadiness::Undecided));
     fail(&mut env, "late-1/a", "exit status 1");
-    let PreparationReadiness::Is(skip) = readiness(&env, "late-1/data.fetch") else {
+    let PreparationReadiness::Resolved(skip) = readiness(&env, "late-1/data.fetch") else {
         panic!("it runs")
     };
     resolve(&mut env, "late-1/data.fetch", skip);
-    let TaskReadiness::Is(skip) = consumer(&env, "late-1/b") else { panic!("it runs") };
+    let TaskReadiness::Resolved(skip) = consumer(&env, "late-1/b") else { panic!("it runs") };
     resolve(&mut env, "late-1/b", skip);
     env.ok(Command::RetryRun(RetryRun {
         project: ProjectName::default_project(),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::git_requirements::joined;
+use crate::git_requirements::resolve_path;
 
 /// Maximum number of files whose text is searched for further references.
 const READS_MAX: usize = 500;
@@ -29,7 +29,7 @@ pub(super) fn find(
 ) -> NamedFiles {
     let mut search =
         FileSearch { paths, folders: BTreeSet::from([String::new()]), pending: Vec::new() };
-    search.add_paths(roots.iter().map(|root| joined("", root)));
+    search.add_paths(roots.iter().map(|root| resolve_path("", root)));
     search.scan_script("", command);
 
     let mut named_files = NamedFiles::default();
@@ -77,7 +77,7 @@ impl FileSearch<'_> {
 
     fn add_file(&mut self, folder: &str, name: &str) {
         let bases = self.folders.iter().map(String::as_str).chain([folder]);
-        self.add_paths(Vec::from_iter(bases.map(|base| joined(base, name))));
+        self.add_paths(Vec::from_iter(bases.map(|base| resolve_path(base, name))));
     }
 
     fn add_module(&mut self, folder: &str, module: &str) {
@@ -89,7 +89,7 @@ impl FileSearch<'_> {
     fn scan_script(&mut self, folder: &str, text: &str) {
         // As in `cd app`, `PYTHONPATH=lib` and `python app/main.py`.
         for word in code_lines(text).flat_map(words) {
-            let path = joined("", word);
+            let path = resolve_path("", word);
             let script_folder = path.strip_suffix(".py").and_then(|path| path.rsplit_once('/'));
             let named_folder = script_folder.map_or(path.as_str(), |(folder, _)| folder);
             let prefix = format!("{named_folder}/");
@@ -121,7 +121,7 @@ impl FileSearch<'_> {
             }
             _ if name == "pyproject.toml" => self.add_file(folder, "uv.lock"),
             // The project selects which of the locked packages are installed.
-            _ if name == "poetry.lock" => self.add_paths([joined(folder, "pyproject.toml")]),
+            _ if name == "poetry.lock" => self.add_paths([resolve_path(folder, "pyproject.toml")]),
             _ => {}
         }
     }
@@ -183,12 +183,12 @@ fn imports(line: &str) -> Vec<String> {
 fn module_files(base: &str, module: &str) -> Vec<String> {
     let name = module.trim_start_matches('.');
     let parents = (module.len() - name.len()).saturating_sub(1);
-    let mut path = joined(base, &"../".repeat(parents));
+    let mut path = resolve_path(base, &"../".repeat(parents));
 
     let mut files = Vec::new();
     // The limit keeps the work linear in the length of the text.
     for part in name.split('.').take(16) {
-        path = joined(&path, part);
+        path = resolve_path(&path, part);
         files.extend([format!("{path}.py"), format!("{path}/__init__.py")]);
     }
     files

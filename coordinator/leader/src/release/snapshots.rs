@@ -37,7 +37,7 @@ impl CodeSnapshots for NoSnapshots {
 
 impl CodeSnapshots for BlobStore {
     fn listing(&self, project: &ProjectName, root: Digest) -> Option<Vec<CodeFile>> {
-        content_key::listing(self, project, root).ok()
+        content_key::list_snapshot_files(self, project, root).ok()
     }
 
     fn reader<'a>(&'a self, project: &'a ProjectName, root: Digest) -> SnapshotReader<'a> {

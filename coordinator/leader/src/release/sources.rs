@@ -203,7 +203,7 @@ impl SourceReader<'_> {
         // the training script reads. Only those that the server names count.
         let server = Stage { condition: None, ..stage.clone() };
         for (name, value) in stage_spec::visible_params(run, stage) {
-            if stage_spec::mentions(&server, &name)
+            if stage_spec::mentions_param(&server, &name)
                 || files.variables.contains(&param_variable(&name))
             {
                 sources.add(Declared, format!("parameter {name}"), &value);
@@ -247,7 +247,7 @@ fn add_inputs(sources: &mut SourceSet, run: &Run, stage: &Stage, task: &Task) {
             run.pin_for(&stage.name, &input.source).map(|pin| ResolvedSource::Tree(pin.root));
         let content = match pinned.as_ref().or(resolved) {
             Some(ResolvedSource::Tree(root)) => Some(root),
-            Some(ResolvedSource::Mount { found: Some(fingerprint), .. }) => {
+            Some(ResolvedSource::Mount { fingerprint: Some(fingerprint), .. }) => {
                 sources.add(Resolved, format!("the content of {label}"), fingerprint);
                 None
             }
@@ -295,7 +295,7 @@ impl StageFiles {
 
         // A variable or a parameter may name a file too, such as a configuration.
         let mut params = stage_spec::visible_params(run, stage);
-        params.retain(|name, _| stage.run.is_some() || stage_spec::mentions(stage, name));
+        params.retain(|name, _| stage.run.is_some() || stage_spec::mentions_param(stage, name));
         let values = stage.env.values().chain(params.values()).map(String::as_str);
         let texts = stage.command().into_iter().chain(values);
         let paths = listing.iter().map(|file| file.path.as_str()).collect();

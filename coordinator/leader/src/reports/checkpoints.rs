@@ -15,7 +15,7 @@ use crate::context::LeaderContext;
 /// Appends the checkpoint commands that follow from a report on a worker of an active attempt.
 /// Returns `false` if a transient store error may have left some out; the liveness monitor then
 /// retries.
-pub(super) fn told(
+pub(super) fn ingest_checkpoints(
     ctx: &impl LeaderContext,
     state: &State,
     key: &WorkerKey,
@@ -32,7 +32,7 @@ pub(super) fn told(
         let problem = &report.lost_checkpoint;
         commands.push(match has_resume_checkpoint(ctx, state, &attempt) {
             Ok(false) => {
-                let reason = size_limits::reason(problem);
+                let reason = size_limits::truncate_reason(problem);
                 Command::LoseCheckpoint(LoseCheckpoint { attempt, reason })
             }
             // The checkpoint is intact in the store, so the node misread it. That is an ordinary
@@ -40,8 +40,8 @@ pub(super) fn told(
             Ok(true) => Command::StopAttempt(StopAttempt {
                 attempt,
                 cause: Cause::Error,
-                reason: size_limits::reason(&format!("{problem}; the checkpoint is intact in the blob store")),
-                give_back: false,
+                reason: size_limits::truncate_reason(&format!("{problem}; the checkpoint is intact in the blob store")),
+                requeue: false,
             }),
             Err(error) if error.is_pending() => return false,
             Err(error) => {
@@ -61,7 +61,7 @@ pub(super) fn told(
         if rank == key.rank {
             report.clone()
         } else {
-            ctx.live().worker(&worker(rank)).unwrap_or_default()
+            ctx.soft_state().worker_report(&worker(rank)).unwrap_or_default()
         }
     });
     let parts = gang_parts::newest_checkpoint(&reports.collect::<Vec<_>>()).unwrap_or_default();
@@ -140,8 +140,10 @@ pub(super) fn ingest_gang_checkpoints(
 ) -> bool {
     (0..attempt.workers.len() as u32).filter(|rank| *rank != key.rank).all(|rank| {
         let peer_key = WorkerKey { attempt: key.attempt.clone(), rank };
-        let report = ctx.live().worker(&peer_key);
-        report.is_none_or(|report| told(ctx, state, &peer_key, attempt, &report, commands))
+        let report = ctx.soft_state().worker_report(&peer_key);
+        report.is_none_or(|report| {
+            ingest_checkpoints(ctx, state, &peer_key, attempt, &report, commands)
+        })
     })
 }
 
@@ -218,7 +220,7 @@ fn is_unrecorded(
         if let Some(recorded) = same_step.next() {
             return !recorded.parts.contains_key(&key.rank);
         }
-        if progress.is_crowded(TimestampMs(saved.saved_ms)) {
+        if progress.is_too_old_for_partial_limit(TimestampMs(saved.saved_ms)) {
             return false;
         }
     } else if same_step.any(|checkpoint| has_part(checkpoint, key.rank, saved)) {
@@ -228,7 +230,7 @@ fn is_unrecorded(
     let oldest_ms = progress
         .saved
         .iter()
-        .find(|checkpoint| checkpoint.whole)
+        .find(|checkpoint| checkpoint.is_complete)
         .map_or(0, |checkpoint| checkpoint.saved_at.0);
     saved.saved_ms >= oldest_ms
 }
@@ -239,7 +241,7 @@ fn has_part(checkpoint: &Checkpoint, rank: u32, saved: &SavedCheckpoint) -> bool
 
 /// Returns a warning if an attempt's checkpoints do not work as its user expects. `reports` has the
 /// reports of all its workers. The warning of a finished worker is in its result instead.
-pub fn complaint(
+pub fn checkpoint_warning(
     state: &State,
     key: &AttemptKey,
     attempt: &Attempt,
@@ -248,14 +250,15 @@ pub fn complaint(
     let running = reports.iter().filter(|report| report.phase < Phase::Finished as i32);
     let mut statuses = running.filter_map(|report| report.checkpoint_status.as_ref());
     if let Some(status) = statuses.find(|status| !status.warning.is_empty()) {
-        return Some(size_limits::reason(&status.warning));
+        return Some(size_limits::truncate_reason(&status.warning));
     }
 
     if state.checkpoint_parts(&key.task, attempt) < 2 {
         return None;
     }
     if pairs_parts(state, key, attempt) {
-        return gang_parts::unpaired_warning(reports).map(|warning| size_limits::reason(&warning));
+        return gang_parts::unpaired_warning(reports)
+            .map(|warning| size_limits::truncate_reason(&warning));
     }
 
     let progress = attempt.progress.as_ref()?;
@@ -297,7 +300,7 @@ fn incomplete_checkpoints_warning(attempt: &Attempt, reports: &[WorkerReport]) -
     let (step, part_count) = part_counts.iter().max_by_key(|(_, count)| **count)?;
     let ranks = attempt.workers.len();
     (part_counts.len() > 1 && *part_count < ranks).then(|| {
-        size_limits::reason(&format!(
+        size_limits::truncate_reason(&format!(
             "no checkpoint can be resumed from: `{step}` was saved by only {part_count} of {ranks} workers. All \
              workers must save their parts under the same name, unless only the first worker saves (`from: \
              first`)"
@@ -373,13 +376,14 @@ mod tests {
             report.checkpoints.push(one);
         }
         let (_, known) = env.state.attempt(&attempt).expect("it was placed");
-        assert_eq!(complaint(&env.state, &attempt, known, &reports), None);
+        assert_eq!(checkpoint_warning(&env.state, &attempt, known, &reports), None);
         let root = Digest::of(b"another").to_string();
         let again = SavedCheckpoint { root, ..saved(1, "last.pt", 200) };
         let worker = WorkerKey { attempt: attempt.clone(), rank: 1 };
         assert!(!is_unrecorded(&env.state, &worker, known, &again), "it would be refused for ever");
         reports[1].checkpoints.push(again);
-        let said = complaint(&env.state, &attempt, known, &reports).expect("a word to its user");
+        let said =
+            checkpoint_warning(&env.state, &attempt, known, &reports).expect("a word to its user");
         assert!(said.contains("`last.pt`") && said.contains("from: first"), "{said}");
     }
 
@@ -389,7 +393,7 @@ mod tests {
         let mut reports = [WorkerReport::default(), WorkerReport::default()];
         let said = |env: &StateFixture, reports: &[WorkerReport]| {
             let (_, known) = env.state.attempt(&attempt).expect("it was placed");
-            complaint(&env.state, &attempt, known, reports)
+            checkpoint_warning(&env.state, &attempt, known, reports)
         };
         for (step, saved_ms) in [("a", 100), ("b", 200)] {
             assert_eq!(said(&env, &reports), None, "the other one may be slower");

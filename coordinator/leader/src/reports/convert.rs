@@ -21,7 +21,7 @@ pub fn worker_key(project: &str, key: &str) -> Result<WorkerKey, Status> {
 }
 
 /// Converts a worker's resource request to its message.
-pub fn resources(resources: &Resources) -> v1::Resources {
+pub fn resources_message(resources: &Resources) -> v1::Resources {
     v1::Resources {
         gpu_count: resources.gpu.count,
         gpu_models: resources.gpu.models.clone(),
@@ -46,7 +46,7 @@ pub fn resources(resources: &Resources) -> v1::Resources {
 ///
 /// # Errors
 /// Fails if the hello contains invalid values.
-pub fn hello(
+pub fn node_hello(
     state: &State,
     node: NodeName,
     hello: &wire::Hello,
@@ -71,14 +71,14 @@ pub fn hello(
         version: hello.version.clone(),
         cpu: CpuMilli(inventory.cpu_milli),
         memory: ByteSize(inventory.memory_bytes),
-        devices: devices::named(state, &inventory.devices),
+        devices: devices::node_devices(state, &inventory.devices),
         labels: inventory.labels,
         networks: inventory.networks,
         isolation: inventory.isolation,
         address: inventory.address,
         gateway: inventory.gateway,
         gateway_url: if state.records_gateway_urls() && is_http_url(&inventory.gateway_url) {
-            size_limits::reason(&inventory.gateway_url)
+            size_limits::truncate_reason(&inventory.gateway_url)
         } else {
             String::new()
         },
@@ -86,7 +86,7 @@ pub fn hello(
         platform: inventory.platform,
         mounts: inventory.mounts,
         containers: if state.supports_container_stages() {
-            size_limits::reason(&inventory.containers)
+            size_limits::truncate_reason(&inventory.containers)
         } else {
             String::new()
         },
@@ -99,8 +99,8 @@ pub fn hello(
         } else {
             Default::default()
         },
-        chains: hello.chains,
-        trouble: hello.health.as_ref().and_then(trouble),
+        supports_prefetch: hello.chains,
+        trouble: hello.health.as_ref().and_then(unhealthy_reason),
         workers,
     })
 }
@@ -139,15 +139,15 @@ fn reachability(
     let advertises_local_address = inventory.address.parse().is_ok_and(is_local);
     let nat_address =
         source_address.filter(|address| advertises_local_address && !is_local(*address));
-    NodeReachability { networks, behind: nat_address.map(|address| address.to_string()) }
+    NodeReachability { networks, nat_address: nat_address.map(|address| address.to_string()) }
 }
 
 /// Returns the reason why no new work should run on the node, or `None` if it is healthy.
-pub fn trouble(health: &wire::NodeHealth) -> Option<String> {
-    (!health.trouble.is_empty()).then(|| size_limits::reason(&health.trouble))
+pub fn unhealthy_reason(health: &wire::NodeHealth) -> Option<String> {
+    (!health.trouble.is_empty()).then(|| size_limits::truncate_reason(&health.trouble))
 }
 
-pub(crate) fn exit(exit: &wire::Exit, log_end: u64) -> ExitReport {
+pub(crate) fn exit_report(exit: &wire::Exit, log_end: u64) -> ExitReport {
     ExitReport {
         code: exit.code,
         signal: exit.signal,
@@ -196,12 +196,12 @@ pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Sta
         metrics: report.metrics.clone(),
         values: report.values.clone(),
         summary: report.summary.clone(),
-        warning: size_limits::reason(&report.warning),
+        warning: size_limits::truncate_reason(&report.warning),
         rank_error: None,
         mounts_unsure: report.mounts_unsure.iter().cloned().collect(),
         rungs: report.rungs.as_ref().map(|rungs| {
             let values = rungs.values.iter().take(RUNGS_MAX).map(|(step, value)| (*step, *value));
-            let metric = size_limits::reason(&rungs.metric);
+            let metric = size_limits::truncate_reason(&rungs.metric);
             Box::new(runyard_state::entity::MetricRungs { metric, values: values.collect() })
         }),
     })

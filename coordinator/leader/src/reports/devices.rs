@@ -14,11 +14,12 @@ const DEVICES_MAX: usize = 64;
 const PARTS_MAX: usize = 64;
 
 /// Converts the devices in a hello or a report to the state's representation.
-pub fn named(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
+pub fn node_devices(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
     let convert = |device: &Device| {
         let is_healthy = device.health.is_empty() || device.health == "ok";
-        let mut unhealthy = (!is_healthy).then(|| size_limits::reason(&device.health));
-        let mut busy = (!device.busy.is_empty()).then(|| size_limits::reason(&device.busy));
+        let mut unhealthy = (!is_healthy).then(|| size_limits::truncate_reason(&device.health));
+        let mut busy =
+            (!device.busy.is_empty()).then(|| size_limits::truncate_reason(&device.busy));
         if !state.records_device_updates() {
             unhealthy = unhealthy.or(busy.take().map(|user| format!("busy ({user})")));
         }
@@ -31,9 +32,9 @@ pub fn named(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
             simulated: device.simulated,
             unhealthy,
             busy,
-            sign: Some(&device.sign)
+            warning: Some(&device.sign)
                 .filter(|sign| !sign.is_empty() && state.records_device_updates())
-                .map(|sign| size_limits::reason(sign)),
+                .map(|sign| size_limits::truncate_reason(sign)),
             versions: if state.records_device_updates() {
                 versions(device)
             } else {
@@ -60,7 +61,7 @@ fn versions(device: &Device) -> DeviceVersions {
 }
 
 /// Returns the device usage that an attempt's workers sent in their final reports.
-pub(super) fn used(state: &State, reports: &[WorkerReport]) -> Vec<DeviceUse> {
+pub(super) fn device_usage(state: &State, reports: &[WorkerReport]) -> Vec<DeviceUse> {
     if !state.records_device_updates() {
         return Vec::new();
     }
@@ -71,9 +72,9 @@ pub(super) fn used(state: &State, reports: &[WorkerReport]) -> Vec<DeviceUse> {
     let scaled = |ratio: f64, scale: f64| (ratio.clamp(0.0, 1.0) * scale).round();
     let records = uses.map(|(rank, usage)| DeviceUse {
         rank,
-        uuid: size_limits::reason(&usage.device),
+        uuid: size_limits::truncate_reason(&usage.device),
         time: DurationMs(usage.time_ms),
-        unread: DurationMs(usage.unread_ms),
+        unsampled: DurationMs(usage.unread_ms),
         busy_permille: usage.utilization_ratio.map(|ratio| scaled(ratio, 1_000.0) as u16),
         parts_percent: usage
             .utilization_parts
@@ -83,7 +84,7 @@ pub(super) fn used(state: &State, reports: &[WorkerReport]) -> Vec<DeviceUse> {
             .collect(),
         memory_peak: usage.memory_peak_bytes.map(ByteSize),
         energy_joules: usage.energy_joules.map(|joules| joules.max(0.0) as u64),
-        slowed: usage.slowed_ms.map(DurationMs),
+        throttled: usage.slowed_ms.map(DurationMs),
     });
     records.collect()
 }
@@ -100,7 +101,7 @@ mod tests {
             ..Device::default()
         };
         let all = [device("GPU-1", ""), device("MIG-1", "GPU-1"), device("GPU-2", "")];
-        let named = named(&State::default(), &all);
+        let named = node_devices(&State::default(), &all);
         let uuids: Vec<&str> = named.iter().map(|device| device.uuid.as_str()).collect();
         assert_eq!(uuids, ["MIG-1", "GPU-2"]);
     }

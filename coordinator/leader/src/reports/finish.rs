@@ -30,7 +30,9 @@ pub(super) fn finish(
     attempt: &Attempt,
 ) -> Option<FinishAction> {
     let reports: Vec<Option<WorkerReport>> = (0..attempt.workers.len() as u32)
-        .map(|rank| ctx.live().worker(&WorkerKey { attempt: key.attempt.clone(), rank }))
+        .map(|rank| {
+            ctx.soft_state().worker_report(&WorkerKey { attempt: key.attempt.clone(), rank })
+        })
         .map(|report| {
             report
                 .filter(|report| report.phase >= Phase::Finished as i32 && report.result.is_some())
@@ -45,8 +47,11 @@ pub(super) fn finish(
             FinishAction::StopOthers(StopAttempt {
                 attempt: key.attempt.clone(),
                 cause: Cause::Error,
-                reason: size_limits::reason(&format!("worker {} ended: {reason}", failed.key)),
-                give_back: false,
+                reason: size_limits::truncate_reason(&format!(
+                    "worker {} ended: {reason}",
+                    failed.key
+                )),
+                requeue: false,
             })
         });
     }
@@ -98,7 +103,9 @@ pub(super) fn finish(
         }
     }
 
-    if let Some(warning) = checkpoints::complaint(state, &key.attempt, attempt, &final_reports) {
+    if let Some(warning) =
+        checkpoints::checkpoint_warning(state, &key.attempt, attempt, &final_reports)
+    {
         result.warning = match result.warning.as_str() {
             "" => warning,
             existing => format!("{existing}; {warning}"),
@@ -117,11 +124,11 @@ pub(super) fn finish(
         result.rank_error = rank_error(decisive);
     }
 
-    size_limits::bound(&mut outcome, &mut result);
+    size_limits::limit_result(&mut outcome, &mut result);
     Some(FinishAction::Finish(Box::new(FinishAttempt {
         attempt: key.attempt.clone(),
         outcome,
-        exit: decisive.exit.as_ref().map(|exit| convert::exit(exit, decisive.log_end)),
+        exit: decisive.exit.as_ref().map(|exit| convert::exit_report(exit, decisive.log_end)),
         decisive: final_reports
             .iter()
             .position(|report| report.key == decisive.key)
@@ -132,7 +139,7 @@ pub(super) fn finish(
             .zip(&attempt.workers)
             .map(|(report, worker)| log_end(report, worker))
             .collect(),
-        used: devices::used(state, &final_reports),
+        used: devices::device_usage(state, &final_reports),
     })))
 }
 
@@ -190,7 +197,7 @@ pub(super) fn mounts_matched(ctx: &impl LeaderContext, state: &State, key: &Atte
 
     let all_matched = (0..attempt.workers.len() as u32).all(|rank| {
         let worker = WorkerKey { attempt: key.clone(), rank };
-        ctx.live().worker(&worker).is_some_and(|report| report.mounts_held)
+        ctx.soft_state().worker_report(&worker).is_some_and(|report| report.mounts_held)
     });
     if !all_matched && task.content_key.is_some() {
         tracing::info!(attempt = %key, "result not cached: mounts did not match their fingerprints");

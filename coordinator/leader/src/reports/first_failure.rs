@@ -2,7 +2,7 @@
 
 use runyard_proto::agent::WorkerReport;
 use runyard_state::entity::RankError;
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 
 /// Limits on the error that the replicated state stores.
 const LINES_MAX: usize = 24;
@@ -58,7 +58,8 @@ fn ended_ms(report: &WorkerReport) -> u64 {
 /// Returns the error in a worker's log, in its stored form.
 pub(super) fn rank_error(report: &WorkerReport) -> Option<Box<RankError>> {
     let error = report.logged_error.as_ref().filter(|error| !error.lines.is_empty())?;
-    let lines = error.lines.iter().take(LINES_MAX).map(|line| shortened(line, LINE_BYTES_MAX));
+    let lines =
+        error.lines.iter().take(LINES_MAX).map(|line| truncate_with_ellipsis(line, LINE_BYTES_MAX));
     Some(Box::new(RankError { rank: error.rank, lines: lines.collect() }))
 }
 

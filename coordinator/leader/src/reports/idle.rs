@@ -10,7 +10,7 @@ use runyard_types::{Cause, TaskKey, WorkerKey};
 use super::size_limits;
 
 /// Returns the command to apply if a report changes the worker's idle status.
-pub(crate) fn follows(
+pub(crate) fn idle_status_command(
     state: &State,
     key: &WorkerKey,
     attempt: &Attempt,
@@ -24,7 +24,7 @@ pub(crate) fn follows(
         return None;
     }
 
-    let reason = size_limits::reason(&report.idle);
+    let reason = size_limits::truncate_reason(&report.idle);
     let rule = idle_rule(state, &key.attempt.task).unwrap_or_default();
     if rule.then == WhenIdle::Stop && !reason.is_empty() {
         return Some(Command::StopAttempt(StopAttempt {
@@ -33,7 +33,7 @@ pub(crate) fn follows(
             reason: format!(
                 "stopped for leaving devices idle (the stage's `idle` is `stop`): {reason}"
             ),
-            give_back: false,
+            requeue: false,
         }));
     }
 
@@ -80,7 +80,12 @@ mod tests {
             ..WorkerReport::default()
         };
         let (_, known) = env.state.attempt(attempt).expect("it was placed");
-        follows(&env.state, &WorkerKey { attempt: attempt.clone(), rank: 0 }, known, &report)
+        idle_status_command(
+            &env.state,
+            &WorkerKey { attempt: attempt.clone(), rank: 0 },
+            known,
+            &report,
+        )
     }
 
     #[test]
@@ -103,7 +108,7 @@ mod tests {
         let stop = after(&env, &attempt, "GPU 0 was hardly busy").expect("news");
         env.ok(stop);
         let stop = env.state.attempt(&attempt).expect("it runs").1.stop.clone().expect("asked to");
-        assert_eq!((stop.cause, stop.given_back), (Cause::Failure, false));
+        assert_eq!((stop.cause, stop.is_requeued), (Cause::Failure, false));
         assert!(stop.reason.ends_with("GPU 0 was hardly busy"), "{}", stop.reason);
         assert_eq!(after(&env, &attempt, "GPU 0 was hardly busy"), None, "it was asked already");
     }

@@ -53,7 +53,7 @@ pub fn ingest_reports(
     let mut released = BTreeSet::new();
     for (key, report) in predecessors_first(&view.state, node, reports) {
         if report.phase == Phase::Released as i32 {
-            ctx.live().drop_orphan(node, &key);
+            ctx.soft_state().drop_orphan(node, &key);
         }
         let Some((attempt, worker)) = view.state.worker(&key) else {
             let project = &key.attempt.task.project;
@@ -62,7 +62,7 @@ pub fn ingest_reports(
             // that again.
             let was_released = run.is_some_and(|run| view.state.is_archived(project, run));
             if report.phase != Phase::Released as i32 && !was_released {
-                ctx.live().add_orphan(node, key);
+                ctx.soft_state().add_orphan(node, key);
             }
             continue;
         };
@@ -71,18 +71,18 @@ pub fn ingest_reports(
             // This happens after a restore: the attempt was placed again elsewhere, and this worker
             // is still running.
             if report.phase != Phase::Released as i32 {
-                ctx.live().add_orphan(node, key);
+                ctx.soft_state().add_orphan(node, key);
             }
             continue;
         }
 
-        ctx.live().grant(node, &key.attempt.task.project);
-        ctx.live().record_large_inputs(node, &report.large_inputs);
-        ctx.live().set_worker_report(key.clone(), report.clone());
+        ctx.soft_state().grant(node, &key.attempt.task.project);
+        ctx.soft_state().record_large_inputs(node, &report.large_inputs);
+        ctx.soft_state().set_worker_report(key.clone(), report.clone());
 
         // A prefetched worker has run, so its predecessors are gone. Their final reports arrive in
         // this batch or soon after, and the liveness monitor then ingests this report again.
-        if attempt.after.is_some()
+        if attempt.predecessor.is_some()
             && has_run(&report)
             && !are_predecessors_released(&view.state, attempt, &released)
         {
@@ -90,7 +90,7 @@ pub fn ingest_reports(
         }
 
         let mut steps = Vec::new();
-        if let Some(step) = step(&report, worker.phase) {
+        if let Some(step) = implied_step(&report, worker.phase) {
             steps.push((key.clone(), step));
         }
         // After a device fault the worker cannot continue, whatever phase it reports.
@@ -99,11 +99,11 @@ pub fn ingest_reports(
             ingested.commands.push(Command::StopAttempt(StopAttempt {
                 attempt: key.attempt.clone(),
                 cause: Cause::Error,
-                reason: size_limits::reason(&report.struck),
-                give_back: false,
+                reason: size_limits::truncate_reason(&report.struck),
+                requeue: false,
             }));
         }
-        ingested.commands.extend(idle::follows(&view.state, &key, attempt, &report));
+        ingested.commands.extend(idle::idle_status_command(&view.state, &key, attempt, &report));
 
         if !ingest_results(ctx, &view.state, &key, attempt, worker, &report, &mut ingested) {
             // Do not release the worker either. The liveness monitor ingests this report again.
@@ -118,7 +118,7 @@ pub fn ingest_reports(
                 && !ingested.finished.contains(&key.attempt);
             if !awaits_gang {
                 released.insert(key.attempt.clone());
-                steps.extend(release_steps(ctx.live(), node, &key, attempt));
+                steps.extend(release_steps(ctx.soft_state(), node, &key, attempt));
             }
         }
 
@@ -144,14 +144,15 @@ fn ingest_results(
 ) -> bool {
     let IngestedReports { commands, finished, reusable } = ingested;
     let reads = PendingReads::new(ctx);
-    let is_worker_recorded = checkpoints::told(&reads, state, key, attempt, report, commands);
+    let is_worker_recorded =
+        checkpoints::ingest_checkpoints(&reads, state, key, attempt, report, commands);
     if report.phase < Phase::Finished as i32 || attempt.outcome.is_some() {
         return true;
     }
 
     // A short task started and ended between two reports.
     let is_start_unrecorded = report.exit.is_some() && worker.phase < WorkerPhase::Running;
-    if is_start_unrecorded && (attempt.go || attempt.after.is_some()) {
+    if is_start_unrecorded && (attempt.may_start || attempt.predecessor.is_some()) {
         let items = vec![(key.clone(), WorkerStep::Running { port: 0 })];
         commands.push(Command::ReportWorkers(ReportWorkers { node: worker.node.clone(), items }));
     }
@@ -236,7 +237,7 @@ fn predecessors_first(
 
     let mut keyed: Vec<_> = keyed.collect();
     keyed.sort_by_cached_key(|(key, _)| {
-        let predecessor = |key: &AttemptKey| state.attempt(key)?.1.after.clone();
+        let predecessor = |key: &AttemptKey| state.attempt(key)?.1.predecessor.clone();
         std::iter::successors(predecessor(&key.attempt), predecessor).take(CHAIN_MAX + 1).count()
     });
     keyed
@@ -254,17 +255,17 @@ fn are_predecessors_released(
     attempt: &Attempt,
     released: &BTreeSet<AttemptKey>,
 ) -> bool {
-    let predecessor = |key: &AttemptKey| state.attempt(key)?.1.after.clone();
-    std::iter::successors(attempt.after.clone(), predecessor)
+    let predecessor = |key: &AttemptKey| state.attempt(key)?.1.predecessor.clone();
+    std::iter::successors(attempt.predecessor.clone(), predecessor)
         .take(CHAIN_MAX + 1)
         .all(|key| released.contains(&key))
 }
 
 /// Returns the worker step that a report implies, unless the state has already reached it.
-pub(crate) fn step(report: &WorkerReport, phase: WorkerPhase) -> Option<WorkerStep> {
+pub(crate) fn implied_step(report: &WorkerReport, phase: WorkerPhase) -> Option<WorkerStep> {
     let port = u16::try_from(report.port).unwrap_or(0);
     if !report.wedged.is_empty() && phase != WorkerPhase::Released {
-        return Some(WorkerStep::Wedged { reason: size_limits::reason(&report.wedged) });
+        return Some(WorkerStep::Wedged { reason: size_limits::truncate_reason(&report.wedged) });
     }
 
     match Phase::try_from(report.phase) {
@@ -289,7 +290,7 @@ fn release_steps(
         .filter(|(rank, worker)| {
             let worker_key = WorkerKey { attempt: key.attempt.clone(), rank: *rank as u32 };
             let is_released = soft_state
-                .worker(&worker_key)
+                .worker_report(&worker_key)
                 .is_some_and(|report| report.phase == Phase::Released as i32);
             worker.node == *node && worker.phase != WorkerPhase::Released && is_released
         })
@@ -301,7 +302,11 @@ fn release_steps(
 
 /// Returns commands that release the gang workers whose nodes reported them as released before the
 /// attempt could finish.
-pub fn releases(soft_state: &LeaderSoftState, state: &State, key: &AttemptKey) -> Vec<Command> {
+pub fn release_gang_workers(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    key: &AttemptKey,
+) -> Vec<Command> {
     let attempt = state.attempt(key).map(|(_, attempt)| attempt);
     let Some(attempt) = attempt.filter(|attempt| attempt.workers.len() > 1) else {
         return Vec::new();
@@ -313,7 +318,8 @@ pub fn releases(soft_state: &LeaderSoftState, state: &State, key: &AttemptKey) -
         .enumerate()
         .filter_map(|(rank, worker)| {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-            let is_released = soft_state.worker(&worker_key)?.phase == Phase::Released as i32;
+            let is_released =
+                soft_state.worker_report(&worker_key)?.phase == Phase::Released as i32;
             (is_released && worker.phase != WorkerPhase::Released).then(|| {
                 Command::ReportWorkers(ReportWorkers {
                     node: worker.node.clone(),
@@ -341,7 +347,7 @@ mod tests {
     struct FakeLeader(LeaderSoftState);
 
     impl LeaderContext for FakeLeader {
-        fn live(&self) -> &LeaderSoftState {
+        fn soft_state(&self) -> &LeaderSoftState {
             &self.0
         }
 

@@ -10,7 +10,7 @@ use crate::soft_state::LeaderSoftState;
 
 /// Records the agent's own list of orphans: workers that it has but that are not in its desired
 /// set. The keys have no project, so each project whose work the node has run is tried.
-pub fn note(soft_state: &LeaderSoftState, state: &State, node: &NodeName, keys: &[String]) {
+pub fn note_orphans(soft_state: &LeaderSoftState, state: &State, node: &NodeName, keys: &[String]) {
     if keys.is_empty() {
         return;
     }

@@ -26,8 +26,8 @@ impl<'a, C> PendingReads<'a, C> {
 }
 
 impl<C: LeaderContext> LeaderContext for PendingReads<'_, C> {
-    fn live(&self) -> &LeaderSoftState {
-        self.ctx.live()
+    fn soft_state(&self) -> &LeaderSoftState {
+        self.ctx.soft_state()
     }
 
     fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError> {
@@ -59,7 +59,7 @@ mod tests {
     struct FakeLeader(LeaderSoftState, fn() -> Result<bool, StoreError>);
 
     impl LeaderContext for FakeLeader {
-        fn live(&self) -> &LeaderSoftState {
+        fn soft_state(&self) -> &LeaderSoftState {
             &self.0
         }
 

@@ -1,7 +1,7 @@
 //! Limits the size of what an attempt stores in the replicated state, whatever the agent reports.
 
 use runyard_state::entity::TaskResult;
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, Outcome, encode};
 
 /// Limit in bytes on the combined size of values, metrics, summary and the list of outputs. One
@@ -11,16 +11,16 @@ const RESULT_BYTES_MAX: usize = 256 << 10;
 const REASON_BYTES_MAX: usize = 8 << 10;
 
 /// Truncates a reason to `REASON_BYTES_MAX`.
-pub(super) fn reason(text: &str) -> String {
-    shortened(text, REASON_BYTES_MAX)
+pub(super) fn truncate_reason(text: &str) -> String {
+    truncate_with_ellipsis(text, REASON_BYTES_MAX)
 }
 
 /// Drops an oversized result and fails the attempt with a reason that names the largest part.
 /// Otherwise an entry that is too large for the Raft log would be proposed forever, and the attempt
 /// would never end.
-pub(super) fn bound(outcome: &mut Outcome, result: &mut TaskResult) {
+pub(super) fn limit_result(outcome: &mut Outcome, result: &mut TaskResult) {
     if let Outcome::Ended { reason, .. } = outcome {
-        *reason = shortened(reason, REASON_BYTES_MAX);
+        *reason = truncate_with_ellipsis(reason, REASON_BYTES_MAX);
     }
 
     let parts = [
@@ -79,7 +79,7 @@ mod tests {
             let mut result = TaskResult::default();
             fill(&mut result, text.clone());
             let mut outcome = Outcome::Succeeded;
-            bound(&mut outcome, &mut result);
+            limit_result(&mut outcome, &mut result);
             let (cause, reason) = ended(&outcome);
             assert_eq!(cause, Cause::Failure);
             assert!(
@@ -94,14 +94,14 @@ mod tests {
     fn size_limit_preserves_small_results_and_failure_cause() {
         let mut result = TaskResult { summary: "fine".into(), ..TaskResult::default() };
         let mut outcome = Outcome::Succeeded;
-        bound(&mut outcome, &mut result);
+        limit_result(&mut outcome, &mut result);
         assert_eq!((outcome, result.summary.as_str()), (Outcome::Succeeded, "fine"));
 
         let reason = "ä".repeat(REASON_BYTES_MAX);
         let mut outcome = Outcome::Ended { cause: Cause::Error, reason };
         let summary = "x".repeat(RESULT_BYTES_MAX + 1);
         let mut result = TaskResult { summary, ..TaskResult::default() };
-        bound(&mut outcome, &mut result);
+        limit_result(&mut outcome, &mut result);
         let (cause, reason) = ended(&outcome);
         assert_eq!(cause, Cause::Error);
         assert!(

@@ -30,11 +30,11 @@ const RUNS_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub(crate) struct DemandQueue {
     /// The demands, most urgent first.
-    pub(crate) list: Vec<Demand>,
+    pub(crate) demands: Vec<Demand>,
     /// Time until the next delayed task may be placed.
-    pub(crate) next: Option<Duration>,
+    pub(crate) next_ready_in: Option<Duration>,
     /// Whether some tasks were omitted because of a limit.
-    pub(crate) cut: bool,
+    pub(crate) is_truncated: bool,
 }
 
 /// A placeable task, with the number of tasks of its stage that are considered before it.
@@ -42,7 +42,7 @@ type ReadyTask<'a> = (usize, &'a Arc<Task>);
 
 /// Returns the tasks that may be placed at `now`, at most `per_stage_max` per stage. A stage's tasks
 /// are usually alike, so the result for the first ones applies to the rest.
-pub(crate) fn demands(state: &State, now: DurationMs, per_stage_max: usize) -> DemandQueue {
+pub(crate) fn ready_demands(state: &State, now: DurationMs, per_stage_max: usize) -> DemandQueue {
     demands_including(state, now, per_stage_max, &[])
 }
 
@@ -58,13 +58,13 @@ pub(super) fn demands_including(
 
 /// Returns all tasks that may be placed at `now`, however many they are.
 pub(super) fn whole_queue(state: &State, now: DurationMs) -> Vec<Demand> {
-    collect_demands(state, now, usize::MAX, usize::MAX, &[]).list
+    collect_demands(state, now, usize::MAX, usize::MAX, &[]).demands
 }
 
 /// Returns the whole queue as one pass would consider it, always including `task` if it may be
 /// placed now.
 pub fn queue_including_task(state: &State, now: DurationMs, task: &TaskKey) -> Vec<Demand> {
-    demands_including(state, now, usize::MAX, &[task]).list
+    demands_including(state, now, usize::MAX, &[task]).demands
 }
 
 fn collect_demands(
@@ -89,7 +89,7 @@ fn collect_demands(
         let stage_end = TaskKey { index: Some(u32::MAX), ..key.clone() };
         for key in state.queued.range(key..=stage_end.clone()) {
             if stage_count >= per_stage_max {
-                queue.cut = true;
+                queue.is_truncated = true;
                 if !required.iter().any(|required_key| (key..=&stage_end).contains(required_key)) {
                     break;
                 }
@@ -130,12 +130,12 @@ fn collect_demands(
 
     ready.sort_by_key(urgency);
     if ready.len() > limit {
-        queue.cut = true;
+        queue.is_truncated = true;
         ready = select_fairly(alternate_owners(state, ready), limit, now, required);
     }
 
-    queue.list = ready.iter().map(|(_, task)| demand(state, task)).collect();
-    for (demand, (_, task)) in queue.list.iter_mut().zip(ready) {
+    queue.demands = ready.iter().map(|(_, task)| demand(state, task)).collect();
+    for (demand, (_, task)) in queue.demands.iter_mut().zip(ready) {
         let (blamed, until) = hung_nodes(task, state.nodes.size());
         if !blamed.is_empty() && until > now {
             demand.avoid.extend(blamed.into_iter().map(|node| (node, None)));
@@ -146,25 +146,27 @@ fn collect_demands(
     // Set durations only when they matter, because the scheduler cannot treat tasks with different
     // durations as identical.
     if state.nodes.values().any(|node| node.until.is_some()) {
-        for demand in &mut queue.list {
-            demand.lasts_ms = required_node_time_ms(state, &demand.key);
+        for demand in &mut queue.demands {
+            demand.max_duration_ms = required_node_time_ms(state, &demand.key);
         }
     }
     if !state.maintenance.is_empty() {
-        for demand in &mut queue.list {
+        for demand in &mut queue.demands {
             demand.expected_ms = expected_ms(state, &demand.key);
         }
     }
-    if !state.rooms.is_empty() {
-        for demand in &mut queue.list {
-            let Some(reservation) = state.rooms.get(&demand.key) else { continue };
-            demand.promised.clone_from(&reservation.nodes);
-            demand.is_made_room = state.is_preemption_in_progress(reservation);
+    if !state.preemption_reservations.is_empty() {
+        for demand in &mut queue.demands {
+            let Some(reservation) = state.preemption_reservations.get(&demand.key) else {
+                continue;
+            };
+            demand.promised_nodes.clone_from(&reservation.nodes);
+            demand.is_awaiting_preemption = state.is_preemption_in_progress(reservation);
             demand.has_borrowers = !reservation.borrowers.is_empty();
         }
     }
 
-    queue.next = next_ready_ms.map(Duration::from_millis);
+    queue.next_ready_in = next_ready_ms.map(Duration::from_millis);
     queue
 }
 
@@ -259,8 +261,8 @@ pub fn demand(state: &State, task: &Task) -> Demand {
     Demand {
         priority: task.queue_class(),
         owner: state.usage_account(&task.key).1,
-        own_priority: task.priority,
-        time_limit_ms: stage.and_then(lasts_ms),
+        owner_priority: task.priority,
+        time_limit_ms: stage.and_then(max_duration_ms),
         interruption: stage.map_or(PreemptionBehavior::Forbidden, interruption),
         is_trial: is_trial(state, task),
         // The replacement of a lost attempt is not queued, and so cannot preempt.
@@ -287,7 +289,7 @@ pub(super) fn interruption(stage: &Stage) -> PreemptionBehavior {
 
 /// Returns the longest time that a task can take until it is killed, or `None` if the stage has no
 /// timeout.
-pub fn lasts_ms(stage: &Stage) -> Option<u64> {
+pub fn max_duration_ms(stage: &Stage) -> Option<u64> {
     stage.timeout.map(time_limit_ms)
 }
 
@@ -296,11 +298,15 @@ pub fn lasts_ms(stage: &Stage) -> Option<u64> {
 pub(crate) fn required_node_time_ms(state: &State, key: &TaskKey) -> Option<u64> {
     let stage = stage_of(state, key)?;
     if stage.preparation.is_none() {
-        return lasts_ms(stage);
+        return max_duration_ms(stage);
     }
 
     let stages = &state.run(&key.project, key.run()?)?.pipeline.stages;
-    stages.iter().filter(|consumer| consumer.needs.contains(&stage.name)).filter_map(lasts_ms).min()
+    stages
+        .iter()
+        .filter(|consumer| consumer.needs.contains(&stage.name))
+        .filter_map(max_duration_ms)
+        .min()
 }
 
 /// Estimates a task's duration. Returns 0 for tasks that can be evicted at any time, such as
@@ -309,7 +315,7 @@ fn expected_ms(state: &State, key: &TaskKey) -> u64 {
     let Some(stage) = stage_of(state, key).filter(|stage| stage.checkpoint.is_none()) else {
         return 0;
     };
-    lasts_ms(stage).or_else(|| recent_duration_ms(state, key)).unwrap_or(ASSUMED_DURATION_MS)
+    max_duration_ms(stage).or_else(|| recent_duration_ms(state, key)).unwrap_or(ASSUMED_DURATION_MS)
 }
 
 /// Returns the longest recent duration of the task's stage, from this run or the newest run in
@@ -354,7 +360,7 @@ mod tests {
         env.queue_task(late.clone(), Vec::new());
         let reserved = runyard_test_state::task("crowd-1/a[4000]");
         for ms in 0..8 {
-            let list = collect_demands(&env.state, DurationMs(ms), 2, 8, &[&reserved]).list;
+            let list = collect_demands(&env.state, DurationMs(ms), 2, 8, &[&reserved]).demands;
             let has = |key: &TaskKey| list.iter().any(|demand| demand.key == *key);
             assert!(has(&late) && has(&reserved) && list.len() == 8, "{list:?}");
         }

@@ -23,7 +23,11 @@ enum DrainAction {
 type DrainedRevisions<'a> = Vec<(&'a ProjectName, &'a Parent)>;
 
 /// Returns commands that evict the workers that are due to leave draining nodes.
-pub(crate) fn evict(soft_state: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Command> {
+pub(crate) fn due_evictions(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+) -> Vec<Command> {
     if !state.supports_eviction() {
         return Vec::new();
     }
@@ -41,7 +45,7 @@ pub(crate) fn evict(soft_state: &LeaderSoftState, state: &State, now: DurationMs
 }
 
 fn is_past_deadline(node: &Node, now: DurationMs) -> bool {
-    node.empty_by.is_some_and(|deadline| now >= deadline)
+    node.drain_deadline.is_some_and(|deadline| now >= deadline)
 }
 
 fn evict_from<'a>(
@@ -91,7 +95,7 @@ pub fn evict_all(state: &State, node: &Node) -> Vec<Command> {
 }
 
 /// Returns the workers that a draining node is waiting for, each with the reason.
-pub fn awaited<'a>(
+pub fn awaited_workers<'a>(
     soft_state: &'a LeaderSoftState,
     state: &'a State,
     node: &'a Node,
@@ -126,14 +130,14 @@ fn drain_action(soft_state: &LeaderSoftState, state: &State, key: &WorkerKey) ->
     let replicas = || {
         state
             .replicas(project, name, *number)
-            .filter(|replica| revision.is_none_or(|revision| revision.wants(replica)))
+            .filter(|replica| revision.is_none_or(|revision| revision.wants_replica(replica)))
     };
     let replica_count = replicas().count() as u32;
     if replica_count < 2 {
         return DrainAction::Keep("it is the only replica, so moving it would cause downtime");
     }
 
-    let reports = soft_state.revision(&(project.clone(), name.clone(), *number));
+    let reports = soft_state.revision_reports(&(project.clone(), name.clone(), *number));
     // A new leader has no gateway reports yet. Reports may also predate another replica's eviction,
     // so check the state as well.
     let is_routed = revision.is_none_or(|revision| revision.spec.protocol != Protocol::None);
@@ -193,11 +197,11 @@ mod tests {
 
     fn drain_node(env: &mut StateFixture, node: NodeName, patience: Option<DurationMs>) {
         let (reason, principal) = ("new fan".into(), "ops".into());
-        env.ok(Command::DrainNode(DrainNode { node, patience, reason, principal }));
+        env.ok(Command::DrainNode(DrainNode { node, timeout: patience, reason, principal }));
     }
 
     fn asked(soft_state: &LeaderSoftState, env: &StateFixture) -> Vec<EvictAttempt> {
-        let commands = evict(soft_state, &env.state, env.state.clock.elapsed);
+        let commands = due_evictions(soft_state, &env.state, env.state.clock.elapsed);
         let asked = commands.into_iter().map(|command| match command {
             Command::EvictAttempt(evict) => evict,
             other => panic!("{other:?}"),
@@ -227,7 +231,8 @@ mod tests {
             env.ok(Command::EvictAttempt(evict));
         }
         assert_eq!(asked(&soft_state, &env), []);
-        let waits: Vec<_> = awaited(&soft_state, &env.state, &env.state.nodes[&n1()]).collect();
+        let waits: Vec<_> =
+            awaited_workers(&soft_state, &env.state, &env.state.nodes[&n1()]).collect();
         assert_eq!(waits.len(), 3, "{waits:?}");
         assert!(waits[1].1.contains("may run to completion"), "{waits:?}");
         env.pass(60_000);

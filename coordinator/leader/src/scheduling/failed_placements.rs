@@ -49,7 +49,7 @@ pub(super) fn failed_placements(task: &Task) -> BTreeSet<(NodeName, Option<Strin
 
 /// Returns whether the attempt was requeued without having failed, as a prefetched attempt can be.
 fn was_requeued(attempt: &Attempt) -> bool {
-    attempt.stop.as_ref().is_some_and(|stop| stop.given_back)
+    attempt.stop.as_ref().is_some_and(|stop| stop.is_requeued)
 }
 
 fn is_error(attempt: &Attempt) -> bool {

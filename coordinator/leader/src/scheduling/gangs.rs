@@ -8,8 +8,10 @@ use runyard_state::entity::{Attempt, Task, WorkerPhase};
 use runyard_state::{Command, State, StopAttempt};
 use runyard_types::{AttemptKey, Cause, DurationMs, WorkerKey};
 
-use super::demands::{demand, demands, owner_may_run_tasks};
-use super::placement::{OF_STAGE_MAX, cluster, give_back, pass_options, release_devices};
+use super::demands::{demand, owner_may_run_tasks, ready_demands};
+use super::placement::{
+    PER_STAGE_MAX, cluster_snapshot, pass_options, release_devices, release_quota,
+};
 use super::sharing::add_sharing;
 use crate::old_agents::mark_old_agents;
 use crate::soft_state::LeaderSoftState;
@@ -24,13 +26,14 @@ pub(crate) fn stop_gang_survivors(
     let mut lost_gangs = state.replaceable.iter().filter_map(|(key, reason)| {
         let task = state.tasks.get(key).filter(|task| owner_may_run_tasks(state, &task.key))?;
         // Anything left of an older attempt has already been asked to stop.
-        let surviving_attempt = state.holding(task).filter(|attempt| attempt.outcome.is_none())?;
+        let surviving_attempt =
+            state.blocking_attempt(task).filter(|attempt| attempt.outcome.is_none())?;
         Some((task, surviving_attempt, reason))
     });
     let first = lost_gangs.next()?;
 
-    let mut fleet = cluster(state);
-    let queue = demands(state, now, OF_STAGE_MAX).list;
+    let mut fleet = cluster_snapshot(state);
+    let queue = ready_demands(state, now, PER_STAGE_MAX).demands;
     mark_old_agents(soft_state, &mut fleet);
     add_sharing(soft_state, state, now, &mut fleet);
     let options = pass_options(state, now);
@@ -45,7 +48,7 @@ pub(crate) fn stop_gang_survivors(
                 attempt: AttemptKey { task: task.key.clone(), number: surviving_attempt.number },
                 cause: Cause::Error,
                 reason: format!("{reason}; the gang can be rescheduled without that node"),
-                give_back: false,
+                requeue: false,
             })
         })
     })
@@ -65,7 +68,7 @@ fn without_attempt(fleet: &ClusterSnapshot, task: &Task, attempt: &Attempt) -> C
         node.memory_used = node.memory_used.saturating_sub(task.resources.memory);
         release_devices(node, &WorkerKey { attempt: key.clone(), rank }, worker);
         if node.availability != Availability::Lost {
-            give_back(fleet.gpu_quotas.get_mut(&task.key.project), worker.gpu_thousandths());
+            release_quota(fleet.gpu_quotas.get_mut(&task.key.project), worker.gpu_thousandths());
         }
     }
     fleet

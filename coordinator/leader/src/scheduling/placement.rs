@@ -12,8 +12,8 @@ use runyard_state::{Command, LendReservation, Placement, State, WorkerPlacement}
 use runyard_types::{Arch, DurationMs, NodeName, ProjectName, TaskKey, WorkerKey};
 
 use super::demands::demands_including;
-use super::preempt::{self, INTERVAL};
-use super::prefetch::{self, TIMEOUT};
+use super::preempt::{self, PREEMPTION_INTERVAL};
+use super::prefetch::{self, PREFETCH_TIMEOUT};
 use super::running_workers::running_workers;
 use super::sharing::add_sharing;
 use crate::old_agents::mark_old_agents;
@@ -22,7 +22,7 @@ use crate::soft_state::LeaderSoftState;
 
 /// Maximum number of tasks per stage considered in one pass. The resulting placements trigger the
 /// next pass.
-pub(super) const OF_STAGE_MAX: usize = 128;
+pub(super) const PER_STAGE_MAX: usize = 128;
 /// A further limit on tasks per stage, multiplied by the number of nodes plus one. A small cluster
 /// could not fit more, so considering them would be wasted work.
 const PER_STAGE_AND_NODE_MAX: usize = 16;
@@ -35,60 +35,61 @@ const PREFETCHED_MAX: usize = 1_024;
 
 /// Places queued tasks at `now` on the state's elapsed clock. Returns the log entries to propose
 /// and when to run the next pass.
-pub fn place(
+pub fn place_queued_tasks(
     soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
 ) -> (Vec<Vec<Command>>, Requeue) {
-    let has_prefetched = state.nodes.values().any(|node| !node.next.is_empty());
+    let has_prefetched = state.nodes.values().any(|node| !node.prefetch_successors.is_empty());
     if state.queued.is_empty() && state.replaceable.is_empty() && !has_prefetched {
         soft_state.set_queue_memory(QueueMemory::default());
         return (Vec::new(), Requeue::Idle);
     }
 
-    let per_stage_max = OF_STAGE_MAX.min(PER_STAGE_AND_NODE_MAX * (state.nodes.size() + 1));
-    let fleet = present(soft_state, state, now);
+    let per_stage_max = PER_STAGE_MAX.min(PER_STAGE_AND_NODE_MAX * (state.nodes.size() + 1));
+    let fleet = connected_cluster(soft_state, state, now);
     let reserved: Vec<&TaskKey> =
-        fleet.sharing.memory.reserved_tasks().chain(state.rooms.keys()).collect();
+        fleet.sharing.memory.reserved_tasks().chain(state.preemption_reservations.keys()).collect();
     let mut queue = demands_including(state, now, per_stage_max, &reserved);
-    soft_state.prefer_input_nodes(state, &mut queue.list);
+    soft_state.prefer_input_nodes(state, &mut queue.demands);
 
-    let (mut placements, mut plan) = plan_placements(state, &fleet, now, &queue.list);
-    if placements.is_empty() && queue.cut {
+    let (mut placements, mut plan) = plan_placements(state, &fleet, now, &queue.demands);
+    if placements.is_empty() && queue.is_truncated {
         // The omitted tasks may differ from those that did not fit, in their mounts or their failed
         // placements.
         if soft_state.is_due("full queue scan", FULL_SCAN_INTERVAL) {
             queue = demands_including(state, now, usize::MAX, &reserved);
-            soft_state.prefer_input_nodes(state, &mut queue.list);
-            (placements, plan) = plan_placements(state, &fleet, now, &queue.list);
+            soft_state.prefer_input_nodes(state, &mut queue.demands);
+            (placements, plan) = plan_placements(state, &fleet, now, &queue.demands);
         } else {
-            queue.next =
-                Some(queue.next.map_or(FULL_SCAN_INTERVAL, |next| next.min(FULL_SCAN_INTERVAL)));
+            queue.next_ready_in = Some(
+                queue.next_ready_in.map_or(FULL_SCAN_INTERVAL, |next| next.min(FULL_SCAN_INTERVAL)),
+            );
         }
     }
     soft_state.set_queue_memory(plan.memory);
 
     let mut preemption_check = None;
     let mut preemptions = Vec::new();
-    if !queue.list.is_empty() {
-        preemption_check = Some(INTERVAL);
-        if soft_state.is_due("preemption check", INTERVAL) {
-            match preempt::make_room(state, now, &fleet, &queue.list) {
+    if !queue.demands.is_empty() {
+        preemption_check = Some(PREEMPTION_INTERVAL);
+        if soft_state.is_due("preemption check", PREEMPTION_INTERVAL) {
+            match preempt::preemption_commands(state, now, &fleet, &queue.demands) {
                 Some(commands) => preemptions = commands,
                 None => preemption_check = None,
             }
         }
     }
 
-    let overdue = prefetch::overdue(state, now);
+    let overdue = prefetch::requeue_overdue(state, now);
     let mut entries: Vec<Vec<Command>> = placements
         .chunks(PLACEMENTS_PER_ENTRY_MAX)
         .map(|batch| placement_entry(state, batch, &plan.reservations))
         .collect();
     entries.extend([overdue, preemptions].into_iter().filter(|commands| !commands.is_empty()));
 
-    let prefetch_check = has_prefetched.then_some(TIMEOUT);
-    let delay = [queue.next, prefetch_check, preemption_check].into_iter().flatten().min();
+    let prefetch_check = has_prefetched.then_some(PREFETCH_TIMEOUT);
+    let delay = [queue.next_ready_in, prefetch_check, preemption_check].into_iter().flatten().min();
     (entries, delay.map_or(Requeue::OnChange, Requeue::After))
 }
 
@@ -112,7 +113,11 @@ fn placement_entry(
 
 /// Returns the options of a pass at `now` that needs no wait reasons.
 pub(super) fn pass_options(state: &State, now: DurationMs) -> PassOptions {
-    PassOptions { now_ms: preempt::wall(state, now).0, reasons: false, ..PassOptions::default() }
+    PassOptions {
+        now_ms: preempt::wall_time(state, now).0,
+        reasons: false,
+        ..PassOptions::default()
+    }
 }
 
 /// Returns placements for `demands`, and the rest of the plan. The tasks that fit come first, then
@@ -131,9 +136,9 @@ fn plan_placements(
     let mut plan = schedule(fleet, demands, &options);
     // Other reservations need no protection from prefetching, which stops at the first waiting task
     // that cannot be prefetched itself.
-    let being_freed = demands.iter().filter(|demand| demand.is_made_room);
+    let being_freed = demands.iter().filter(|demand| demand.is_awaiting_preemption);
     let reserved: Vec<NodeName> =
-        being_freed.flat_map(|demand| demand.promised.iter().cloned()).collect();
+        being_freed.flat_map(|demand| demand.promised_nodes.iter().cloned()).collect();
 
     let mut placements: Vec<Placement> = std::mem::take(&mut plan.placements)
         .into_iter()
@@ -144,12 +149,12 @@ fn plan_placements(
                 .into_iter()
                 .map(|worker| WorkerPlacement { node: worker.node, devices: worker.devices })
                 .collect(),
-            after: None,
+            predecessor: None,
         })
         .collect();
 
     let waiting = plan.waiting.iter().map(|waiting| &waiting.task);
-    let prefetched = prefetch::behind(state, now, &placements, waiting, &reserved);
+    let prefetched = prefetch::prefetch_placements(state, now, &placements, waiting, &reserved);
     placements.extend(prefetched);
     (placements, plan)
 }
@@ -157,16 +162,16 @@ fn plan_placements(
 /// Returns the cluster with the nodes that have no session with this leader marked unreachable.
 /// After a failover the state briefly lists every node as ready, and a task placed on a dead node
 /// would be stuck for minutes.
-pub(super) fn present(
+pub(super) fn connected_cluster(
     soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
 ) -> ClusterSnapshot {
-    let mut fleet = cluster(state);
+    let mut fleet = cluster_snapshot(state);
     add_sharing(soft_state, state, now, &mut fleet);
     mark_old_agents(soft_state, &mut fleet);
 
-    for name in soft_state.absent(state.nodes.keys()) {
+    for name in soft_state.nodes_without_session(state.nodes.keys()) {
         if let Some(node) = fleet.nodes.get_mut(name)
             && node.availability == Availability::Open
         {
@@ -177,7 +182,7 @@ pub(super) fn present(
 }
 
 /// Returns `fleet` with all allocations removed.
-pub fn emptied(mut fleet: ClusterSnapshot) -> ClusterSnapshot {
+pub fn without_allocations(mut fleet: ClusterSnapshot) -> ClusterSnapshot {
     for node in fleet.nodes.values_mut() {
         node.cpu_used = Default::default();
         node.memory_used = Default::default();
@@ -186,12 +191,12 @@ pub fn emptied(mut fleet: ClusterSnapshot) -> ClusterSnapshot {
             device.shares.clear();
         }
     }
-    fleet.gpu_quotas.values_mut().for_each(|quota| (quota.held, quota.served) = (0, 0));
+    fleet.gpu_quotas.values_mut().for_each(|quota| (quota.held, quota.held_by_replicas) = (0, 0));
     fleet
 }
 
 /// Returns `fleet` without the allocations of the attempts that `is_removed` selects.
-pub(crate) fn without(
+pub(crate) fn without_attempts(
     state: &State,
     mut fleet: ClusterSnapshot,
     is_removed: impl Fn(&TaskKey, &Attempt) -> bool,
@@ -200,7 +205,7 @@ pub(crate) fn without(
         let Some(entry) = fleet.nodes.get_mut(&node.name) else { continue };
         for key in &node.workers {
             let Some((task, attempt)) = state.attempt(&key.attempt) else { continue };
-            let frees_nothing = attempt.is_behind() || node.wedged.contains_key(key);
+            let frees_nothing = attempt.is_prefetched() || node.wedged.contains_key(key);
             if frees_nothing || !is_removed(&task.key, attempt) {
                 continue;
             }
@@ -211,7 +216,10 @@ pub(crate) fn without(
             release_devices(entry, key, worker);
             // GPUs on lost nodes do not count against the quota.
             if node.liveness != Liveness::Lost {
-                give_back(fleet.gpu_quotas.get_mut(&task.key.project), worker.gpu_thousandths());
+                release_quota(
+                    fleet.gpu_quotas.get_mut(&task.key.project),
+                    worker.gpu_thousandths(),
+                );
             }
         }
     }
@@ -260,7 +268,7 @@ pub fn devices(
                     thousandths,
                 })
                 .collect(),
-            withheld: device.withheld().or_else(|| wedged_holder.map(&describe_wedged)),
+            withheld: device.withheld_reason().or_else(|| wedged_holder.map(&describe_wedged)),
             versions: device.versions,
         }
     };
@@ -268,7 +276,7 @@ pub fn devices(
 }
 
 /// Returns the scheduler's view of the cluster. The order of a queue also needs [`add_sharing`].
-pub fn cluster(state: &State) -> ClusterSnapshot {
+pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
     let nodes = state
         .nodes
         .values()
@@ -282,8 +290,8 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
                 (Liveness::Ready, Eligibility::Draining) => {
                     Availability::Draining(node.reason.clone())
                 }
-                (Liveness::Ready, Eligibility::Open) => match node.unwell() {
-                    Some(trouble) => Availability::Unwell(trouble),
+                (Liveness::Ready, Eligibility::Open) => match node.unavailable_reason() {
+                    Some(trouble) => Availability::Unhealthy(trouble),
                     None => Availability::Open,
                 },
             };
@@ -298,20 +306,20 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
                 }),
                 availability,
                 networks: node.networks.clone(),
-                behind: node.reach.behind.clone(),
-                apart: gang_exclusions(node),
+                nat_address: node.reach.nat_address.clone(),
+                gang_exclusions: gang_exclusions(node),
                 mounts: node.mounts.clone(),
-                containers: !node.containers.is_empty(),
+                has_containers: !node.containers.is_empty(),
                 refuses_forks: false,
                 has_old_agent: false,
                 arch: Arch::of_platform(&node.platform),
                 taints: node.all_taints().into_iter().cloned().collect(),
                 labels: node.all_labels(),
-                left_ms: node.until.map(|until| until.since(state.clock.wall).0),
-                closes_ms: state
+                ends_in_ms: node.until.map(|until| until.since(state.clock.wall).0),
+                maintenance_in_ms: state
                     .next_maintenance_deadline(node)
                     .map(|deadline| deadline.since(state.clock.wall).0),
-                tenants: Vec::new(),
+                allocations: Vec::new(),
             };
             (node.name.clone(), entry)
         })
@@ -328,7 +336,7 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
 /// Returns, for each network that a gang might request, the reason why no gang can include this
 /// node.
 fn gang_exclusions(node: &entity::Node) -> BTreeMap<String, String> {
-    if node.apart.is_empty() {
+    if node.gang_exclusions.is_empty() {
         return BTreeMap::new();
     }
 
@@ -362,8 +370,8 @@ fn gpu_quotas(state: &State) -> BTreeMap<ProjectName, GpuQuota> {
         .map(|(project, gpus_max)| {
             let quota = GpuQuota {
                 held: count(&held, project),
-                served: count(&held_by_replicas, project),
-                most: u64::from(gpus_max) * 1_000,
+                held_by_replicas: count(&held_by_replicas, project),
+                limit: u64::from(gpus_max) * 1_000,
             };
             (project.clone(), quota)
         })
@@ -371,7 +379,7 @@ fn gpu_quotas(state: &State) -> BTreeMap<ProjectName, GpuQuota> {
 }
 
 /// Subtracts `thousandths` of a GPU from a project's quota usage.
-pub(super) fn give_back(quota: Option<&mut GpuQuota>, thousandths: u64) {
+pub(super) fn release_quota(quota: Option<&mut GpuQuota>, thousandths: u64) {
     if let Some(quota) = quota {
         quota.held = quota.held.saturating_sub(thousandths);
     }

@@ -12,11 +12,11 @@ use runyard_state::{Command, Preempt, State, is_trial};
 use runyard_types::{AttemptKey, DurationMs, Parent, TaskKey, TimestampMs, WHOLE_GPU};
 
 use super::demands::{interruption, stage_of};
-use super::placement::{pass_options, without};
+use super::placement::{pass_options, without_attempts};
 use super::sharing::{is_stopping, lenders, remove_stopping};
 
 /// Interval between preemption checks.
-pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const PREEMPTION_INTERVAL: Duration = Duration::from_secs(1);
 /// A task must wait this long before it may preempt others. Most short tasks have finished by then.
 const WAIT_BEFORE_PREEMPTION_MS: u64 = 3_000;
 /// How long a task's next attempt is protected after the task was preempted. The period doubles
@@ -25,7 +25,7 @@ const PROTECTION_MS: u64 = 5 * 60_000;
 
 /// Returns commands that preempt attempts so that waiting tasks fit, or `None` if no preemption is
 /// possible in the current state. `fleet` is the leader's view of the nodes.
-pub(super) fn make_room(
+pub(super) fn preemption_commands(
     state: &State,
     now: DurationMs,
     fleet: &ClusterSnapshot,
@@ -36,7 +36,7 @@ pub(super) fn make_room(
     }
 
     let class = |key: &TaskKey| match state.tasks.get(key) {
-        Some(task) if state.queued.contains(key) => task.class(),
+        Some(task) if state.queued.contains(key) => task.priority_class(),
         _ => i32::MIN,
     };
     let highest_class = queue.iter().map(|demand| class(&demand.key)).max()?;
@@ -56,7 +56,7 @@ pub(super) fn make_room(
     let active = state.active.iter().filter_map(|key| state.tasks.get(key));
     let mut candidates = active
         .filter(|task| {
-            task.class() < highest_class
+            task.priority_class() < highest_class
                 || borrowers.contains(&task.key)
                 || is_contested_trial(task)
         })
@@ -76,9 +76,9 @@ pub(super) fn make_room(
     }
 
     // Count the capacity of attempts that are already stopping as free.
-    let mut fleet = without(state, fleet.clone(), |_, attempt| is_stopping(attempt));
+    let mut fleet = without_attempts(state, fleet.clone(), |_, attempt| is_stopping(attempt));
     remove_stopping(state, now, &mut fleet.sharing);
-    let wall = wall(state, now);
+    let wall = wall_time(state, now);
     let preempting_class = |demand: &Demand| {
         let waited_ms = wall.0.saturating_sub(demand.since_ms);
         if waited_ms < WAIT_BEFORE_PREEMPTION_MS { i32::MIN } else { class(&demand.key) }
@@ -103,12 +103,14 @@ fn preemptible_attempt(state: &State, now: DurationMs, task: &Task) -> Option<Pr
     let would_free_capacity = |worker: &Worker| {
         let node = state.nodes.get(&worker.node);
         // If a prefetched attempt waits behind this one, it would take the freed capacity.
-        node.is_some_and(|node| node.liveness == Liveness::Ready && !node.next.contains_key(&key))
+        node.is_some_and(|node| {
+            node.liveness == Liveness::Ready && !node.prefetch_successors.contains_key(&key)
+        })
     };
     let is_preemptible = matches!(task.key.parent, Parent::Stage { .. })
         && attempt.outcome.is_none()
         && attempt.stop.is_none()
-        && attempt.after.is_none()
+        && attempt.predecessor.is_none()
         && attempt
             .workers
             .iter()
@@ -117,7 +119,7 @@ fn preemptible_attempt(state: &State, now: DurationMs, task: &Task) -> Option<Pr
 
     is_preemptible.then(|| PreemptibleAttempt {
         attempt: key.clone(),
-        class: task.class(),
+        class: task.priority_class(),
         owner: state.usage_account(&task.key).1,
         shares: attempt.workers.iter().map(|worker| worker.share.unwrap_or(WHOLE_GPU)).collect(),
         trial: if is_trial(state, task) {
@@ -126,11 +128,11 @@ fn preemptible_attempt(state: &State, now: DurationMs, task: &Task) -> Option<Pr
             None
         },
         borrowed_from: None,
-        is_protected: attempt.had_room(state.clock, now) < protection_period(task),
+        is_protected: attempt.allocation_time(state.clock, now) < protection_period(task),
         workers: attempt.workers.iter().map(|worker| freed_placement(state, worker)).collect(),
         cpu: task.resources.cpu,
         memory: task.resources.memory,
-        loss: loss(task, attempt, wall(state, now)),
+        loss: loss(task, attempt, wall_time(state, now)),
     })
 }
 
@@ -148,8 +150,9 @@ fn protection_period(task: &Task) -> DurationMs {
 fn freed_placement(state: &State, worker: &Worker) -> WorkerPlacement {
     let node = state.nodes.get(&worker.node);
     let devices = node.iter().flat_map(|node| &node.devices);
-    let usable = devices
-        .filter(|device| worker.devices.contains(&device.uuid) && device.withheld().is_none());
+    let usable = devices.filter(|device| {
+        worker.devices.contains(&device.uuid) && device.withheld_reason().is_none()
+    });
     WorkerPlacement {
         node: worker.node.clone(),
         devices: usable.map(|device| device.uuid.clone()).collect(),
@@ -171,7 +174,7 @@ fn loss(task: &Task, attempt: &Attempt, wall: TimestampMs) -> PreemptionCost {
 }
 
 /// Converts `now` from the state's elapsed clock to the state's wall clock.
-pub(super) fn wall(state: &State, now: DurationMs) -> TimestampMs {
+pub(super) fn wall_time(state: &State, now: DurationMs) -> TimestampMs {
     let since = now.0.saturating_sub(state.clock.elapsed.0);
     TimestampMs(state.clock.wall.0.saturating_add(since))
 }
@@ -183,8 +186,8 @@ mod tests {
     use runyard_types::{Cause, Outcome};
 
     use super::*;
-    use crate::scheduling::demands::demands;
-    use crate::scheduling::placement::cluster;
+    use crate::scheduling::demands::ready_demands;
+    use crate::scheduling::placement::cluster_snapshot;
 
     const WORK: &str = "version: 1\nname: w\nstages:\n  plain: { run: x, resources: { cpu: 8 } }\n  alone: { run: x, exclusive: true, resources: { cpu: 8 } }\n  urgent: { run: x, priority: high, resources: { cpu: 4 } }\n";
 
@@ -203,8 +206,9 @@ mod tests {
     /// Returns the preemption commands after the last queued task has waited `waited_ms`.
     fn asked(env: &StateFixture, waited_ms: u64) -> Vec<Command> {
         let now = DurationMs(env.state.clock.elapsed.0 + waited_ms);
-        let queue = demands(&env.state, now, 100).list;
-        make_room(&env.state, now, &cluster(&env.state), &queue).unwrap_or_default()
+        let queue = ready_demands(&env.state, now, 100).demands;
+        preemption_commands(&env.state, now, &cluster_snapshot(&env.state), &queue)
+            .unwrap_or_default()
     }
 
     #[test]
@@ -238,8 +242,11 @@ mod tests {
     fn preemption_is_not_rechecked_without_lower_priority_attempts() {
         let (mut env, attempt) = contended("w-1/plain");
         env.finish(attempt, Outcome::Succeeded, 0, Default::default());
-        let queue = demands(&env.state, env.state.clock.elapsed, 100).list;
+        let queue = ready_demands(&env.state, env.state.clock.elapsed, 100).demands;
         let now = env.state.clock.elapsed;
-        assert_eq!(make_room(&env.state, now, &cluster(&env.state), &queue), None);
+        assert_eq!(
+            preemption_commands(&env.state, now, &cluster_snapshot(&env.state), &queue),
+            None
+        );
     }
 }

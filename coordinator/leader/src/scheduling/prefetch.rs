@@ -19,7 +19,7 @@ use runyard_types::{
 const SHORT_TASK_MS: u64 = 1_000;
 /// Prefetched attempts are requeued once the attempt they wait for has held its allocation this
 /// long.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const PREFETCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of tasks that wait for one allocation when its chain is full.
 const CHAIN_DEPTH: usize = 4;
 /// Tasks shorter than this finish before the next log entry. Their chains are longer, so that one
@@ -33,7 +33,7 @@ type ChainTails = BTreeSet<(usize, NodeName, AttemptKey)>;
 ///
 /// Tasks are taken in queue order, stopping at the first one that cannot be prefetched: that task
 /// is entitled to the next freed capacity, if it fits.
-pub(super) fn behind<'a>(
+pub(super) fn prefetch_placements<'a>(
     state: &State,
     now: DurationMs,
     placed: &[Placement],
@@ -64,19 +64,19 @@ pub(super) fn behind<'a>(
         placements.push(Placement {
             task: key.clone(),
             workers: vec![WorkerPlacement { node, devices: Vec::new() }],
-            after: Some(predecessor),
+            predecessor: Some(predecessor),
         });
     }
     placements
 }
 
 /// Returns commands that requeue prefetched attempts whose predecessor is taking too long.
-pub(super) fn overdue(state: &State, now: DurationMs) -> Vec<Command> {
+pub(super) fn requeue_overdue(state: &State, now: DurationMs) -> Vec<Command> {
     let mut commands = Vec::new();
-    for node in state.nodes.values().filter(|node| !node.next.is_empty()) {
+    for node in state.nodes.values().filter(|node| !node.prefetch_successors.is_empty()) {
         for chain in attempt_chains(state, node) {
-            let held_ms = chain.head_attempt.had_room(state.clock, now).0;
-            if held_ms < TIMEOUT.as_millis() as u64 {
+            let held_ms = chain.head_attempt.allocation_time(state.clock, now).0;
+            if held_ms < PREFETCH_TIMEOUT.as_millis() as u64 {
                 continue;
             }
 
@@ -92,7 +92,7 @@ pub(super) fn overdue(state: &State, now: DurationMs) -> Vec<Command> {
                         chain.head,
                         held_ms / 1_000
                     ),
-                    give_back: true,
+                    requeue: true,
                 }));
             }
         }
@@ -147,7 +147,7 @@ fn chain_tails(
     // Skip nodes with an end time: whether a task finishes before then is known only if it starts
     // at once.
     let is_usable = |node: &Node| {
-        node.chains
+        node.supports_prefetch
             && node.accepts_new_work()
             && node.until.is_none()
             && !reserved.contains(&node.name)
@@ -166,7 +166,9 @@ fn chain_tails(
             attempt_chains(state, node).filter(|chain| is_interchangeable(&chain.head.task))
         {
             let is_extensible = state.attempt(chain.last).is_some_and(|(_, last)| !is_ending(last));
-            if is_extensible && chain.head_attempt.had_room(state.clock, now).0 < SHORT_TASK_MS {
+            if is_extensible
+                && chain.head_attempt.allocation_time(state.clock, now).0 < SHORT_TASK_MS
+            {
                 tails.insert((chain.waiting_count, node.name.clone(), chain.last.clone()));
             }
         }
@@ -208,7 +210,7 @@ fn attempt_chains<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = 
     node.workers.iter().filter_map(move |worker| {
         let head = &worker.attempt;
         let (_, head_attempt) =
-            state.attempt(head).filter(|(_, attempt)| attempt.after.is_none())?;
+            state.attempt(head).filter(|(_, attempt)| attempt.predecessor.is_none())?;
         let (waiting_count, last) = attempts_queued_behind(node, head)
             .fold((0, head), |(waiting_count, _), successor| (waiting_count + 1, successor));
         Some(AttemptChain { head, head_attempt, waiting_count, last })
@@ -220,7 +222,10 @@ fn attempts_queued_behind<'a>(
     node: &'a Node,
     key: &'a AttemptKey,
 ) -> impl Iterator<Item = &'a AttemptKey> {
-    std::iter::successors(node.next.get(key), |successor| node.next.get(*successor)).take(CHAIN_MAX)
+    std::iter::successors(node.prefetch_successors.get(key), |successor| {
+        node.prefetch_successors.get(*successor)
+    })
+    .take(CHAIN_MAX)
 }
 
 fn is_ending(attempt: &Attempt) -> bool {

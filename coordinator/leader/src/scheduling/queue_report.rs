@@ -5,7 +5,7 @@ use runyard_state::State;
 use runyard_types::{DurationMs, TaskKey};
 
 use super::demands::whole_queue;
-use super::placement::{pass_options, present};
+use super::placement::{connected_cluster, pass_options};
 use crate::soft_state::LeaderSoftState;
 
 /// The queue as the next scheduling pass would see it.
@@ -25,7 +25,7 @@ pub struct QueueReport {
 
 /// Runs a pass over the whole queue at `now`, on the state's elapsed clock, and changes nothing.
 pub fn queue_report(soft_state: &LeaderSoftState, state: &State, now: DurationMs) -> QueueReport {
-    let fleet = present(soft_state, state, now);
+    let fleet = connected_cluster(soft_state, state, now);
     let queue = whole_queue(state, now);
     let plan = schedule(&fleet, &queue, &pass_options(state, now));
 

@@ -47,7 +47,8 @@ pub(super) fn remove_stopping(state: &State, now: DurationMs, sharing: &mut Shar
     sharing.workers = allocations(state, now, |attempt| !is_stopping(attempt));
     for task in state.active.iter().filter_map(|key| state.tasks.get(key)) {
         // The usage has only the attempts that have an allocation and no outcome.
-        let is_counted = |attempt: &&Attempt| attempt.outcome.is_none() && attempt.after.is_none();
+        let is_counted =
+            |attempt: &&Attempt| attempt.outcome.is_none() && attempt.predecessor.is_none();
         let Some(attempt) = task.attempts.last().filter(is_counted) else { continue };
         if !is_stopping(attempt) {
             continue;
@@ -65,7 +66,7 @@ pub(super) fn remove_stopping(state: &State, now: DurationMs, sharing: &mut Shar
 
 /// Returns the waiting task from which each borrower has its resources.
 pub(super) fn lenders(state: &State) -> BTreeMap<&AttemptKey, &TaskKey> {
-    let reservations = state.rooms.iter();
+    let reservations = state.preemption_reservations.iter();
     reservations
         .flat_map(|(task, reservation)| {
             reservation.borrowers.iter().map(move |borrower| (borrower, task))
@@ -83,7 +84,7 @@ fn allocations(
     let lenders = lenders(state);
     let allocation = |node: &Node, key: &WorkerKey| {
         let (task, attempt) =
-            state.attempt(&key.attempt).filter(|(_, attempt)| !attempt.is_behind())?;
+            state.attempt(&key.attempt).filter(|(_, attempt)| !attempt.is_prefetched())?;
         let worker = attempt.workers.get(key.rank as usize)?;
         let is_wedged = node.wedged.contains_key(key);
         let devices = node.devices.iter().enumerate();
@@ -120,7 +121,7 @@ fn is_evictable_revision(deployment: &Deployment, number: u32) -> bool {
     let is_warm =
         deployment.revision(number).is_some_and(|revision| revision.state == RevisionState::Warm);
     let is_replaced =
-        deployment.rolling().is_some_and(|next| next.state == RevisionState::Starting);
+        deployment.rolling_revision().is_some_and(|next| next.state == RevisionState::Starting);
     is_warm || (is_replaced && deployment.serving == Some(number))
 }
 
@@ -142,6 +143,6 @@ fn release_time(state: &State, now: DurationMs, task: &Task, attempt: &Attempt) 
     };
     let preparation_ms =
         attempt.started_at.map_or(0, |started_at| started_at.since(attempt.placed_at).0);
-    let held_ms = attempt.had_room(state.clock, now).0;
+    let held_ms = attempt.allocation_time(state.clock, now).0;
     ReleaseTime::Within(timeout.0.saturating_add(preparation_ms).saturating_sub(held_ms))
 }

@@ -16,14 +16,14 @@ use runyard_state::{
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{Cause, DurationMs, Outcome, ProjectName, TimestampMs};
 
-use super::demands::{self, demands};
-use super::placement::cluster;
+use super::demands::{self, ready_demands};
+use super::placement::cluster_snapshot;
 use super::prefetch;
 
 /// Schedules the whole queue.
 fn plan(env: &StateFixture) -> SchedulingPlan {
-    let queue = demands(&env.state, env.state.clock.elapsed, usize::MAX).list;
-    schedule(&cluster(&env.state), &queue, &PassOptions::default())
+    let queue = ready_demands(&env.state, env.state.clock.elapsed, usize::MAX).demands;
+    schedule(&cluster_snapshot(&env.state), &queue, &PassOptions::default())
 }
 
 /// Returns the node or devices that each task would get.
@@ -44,7 +44,8 @@ fn task_with_mount_input_is_placed_only_on_nodes_offering_the_mount() {
     env.submit(
         "version: 1\nname: read\nstages:\n  a: { run: 'true', inputs: { rows: 'mount:/data/rows' } }\n  b: { run: 'true' }\n",
     );
-    let source = ResolvedSource::Mount { path: "/data/rows".into(), digest: false, found: None };
+    let source =
+        ResolvedSource::Mount { path: "/data/rows".into(), digest: false, fingerprint: None };
     let input = ResolvedInput {
         name: "rows".into(),
         from: "mount:/data/rows".into(),
@@ -149,8 +150,8 @@ fn a39_replica_gpus_are_counted_separately_in_project_quota_usage() {
     env.submit("version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } } }\n");
     env.queue("t-1/a", Vec::new());
     env.place_on("t-1/a", "n1:1");
-    let known = cluster(&env.state).gpu_quotas[&project];
-    assert_eq!((known.held, known.served, known.most), (2_000, 1_000, 4_000));
+    let known = cluster_snapshot(&env.state).gpu_quotas[&project];
+    assert_eq!((known.held, known.held_by_replicas, known.limit), (2_000, 1_000, 4_000));
 }
 
 #[test]
@@ -161,9 +162,9 @@ fn node_accepts_only_tasks_likely_to_finish_before_maintenance() {
     env.state.version = STATE_VERSION;
     env.node("n1", &[]);
     env.ok(Command::PlanMaintenance(PlanMaintenance {
-        whom: NodeSelector::Node("n1".parse().expect("a name")),
+        selector: NodeSelector::Node("n1".parse().expect("a name")),
         from: TimestampMs(env.state.clock.wall.0 + 2 * HOUR_MS),
-        lasts: DurationMs(HOUR_MS),
+        duration: DurationMs(HOUR_MS),
         lead: DurationMs::ZERO,
         reason: String::new(),
         principal: "ops".into(),
@@ -262,7 +263,7 @@ fn f27_replacement_for_attempt_on_lost_node_is_not_prefetched() {
     env.ok(Command::LoseAttempt(LoseAttempt { attempt, reason: "its node is lost".into() }));
     let behind = |key: &str| {
         let now = env.state.clock.elapsed;
-        prefetch::behind(&env.state, now, &[], [&task(key)].into_iter(), &[]).len()
+        prefetch::prefetch_placements(&env.state, now, &[], [&task(key)].into_iter(), &[]).len()
     };
     assert_eq!((behind("many-1/a[3]"), behind("many-1/a[2]")), (1, 0));
 }

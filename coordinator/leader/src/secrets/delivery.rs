@@ -24,7 +24,7 @@ const BYTES_MAX: usize = 1_000_000;
 /// # Errors
 /// Fails if the worker is not on this node or is not about to start, or if one of its secrets is
 /// unavailable.
-pub fn secrets_for(
+pub fn secrets_for_worker(
     state: &State,
     node: &NodeName,
     worker: &WorkerKey,
@@ -71,7 +71,7 @@ fn authorized_secret_names(
     };
 
     let task = state.tasks.get(&key.attempt.task);
-    let is_latest = task.is_some_and(|task| task.newest() == key.attempt.number);
+    let is_latest = task.is_some_and(|task| task.newest_attempt_number() == key.attempt.number);
     let is_active = attempt.outcome.is_none() && attempt.stop.is_none();
     if !is_latest || !is_active || worker.phase >= WorkerPhase::Running {
         return Err(Status::failed_precondition(format!(
@@ -205,7 +205,7 @@ mod tests {
             attempt: old.clone(),
             cause: Cause::Error,
             reason: "its node drains".into(),
-            give_back: false,
+            requeue: false,
         }));
         assert_eq!(ask(&env, "n1", &first(&old)), Err(Code::FailedPrecondition));
         step(&mut env, &first(&plain), WorkerStep::Running { port: 0 });

@@ -11,7 +11,7 @@ const BYTES_MIN: usize = 8;
 /// Maximum length of a secret: half of what one environment variable can hold.
 const BYTES_MAX: usize = 64 << 10;
 
-pub fn name(text: &str) -> Result<SecretName, Status> {
+pub fn parse_secret_name(text: &str) -> Result<SecretName, Status> {
     SecretName::new(text).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
@@ -67,7 +67,7 @@ pub fn set_secret(
 
     let sealed = encrypt_secret_with_nonce(nonce, key, &project, &name, value);
     let sealed = sealed.map_err(|error| Status::internal(error.to_string()))?;
-    Ok(SetSecret { project, name, sealed, key: state.sealing_key(), principal })
+    Ok(SetSecret { project, name, sealed, key: state.encryption_key_number(), principal })
 }
 
 #[cfg(test)]
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn only_a_region_may_be_shorter_than_the_minimum() {
-        let named = |text| name(text).expect("a name");
+        let named = |text| parse_secret_name(text).expect("a name");
         assert!(is_region(&named("AWS_REGION"), b"auto"));
         assert!(!is_region(&named("AWS_REGION"), b"a\0to"));
         assert!(!is_region(&named("AWS_SECRET_ACCESS_KEY"), b"auto"));

@@ -55,7 +55,7 @@ impl LeaderSoftState {
                     && connection.authorities != authorities
             });
             let senders = outdated.filter_map(|connection| {
-                let sender = connection.session.as_ref()?.send.clone();
+                let sender = connection.session.as_ref()?.sender.clone();
                 // If the agent's channel is full, leave it to be asked later, because its session
                 // may last for weeks.
                 connection.was_asked_to_renew = sender.capacity() > 0;

@@ -17,7 +17,7 @@ impl LeaderSoftState {
     }
 
     /// Returns every gateway's report on a revision.
-    pub fn revision(&self, key: &RevisionKey) -> Vec<RevisionReport> {
+    pub fn revision_reports(&self, key: &RevisionKey) -> Vec<RevisionReport> {
         self.with_inner(|inner| {
             inner
                 .revisions
@@ -43,17 +43,17 @@ impl LeaderSoftState {
     /// Drops the reports of the revisions that `keep` rejects.
     pub(crate) fn retain_revision_reports(&self, keep: impl Fn(&RevisionKey) -> bool) {
         self.with_inner(|inner| inner.revisions.retain(|(key, _), _| keep(key)));
-        self.serving(|memory| memory.needed.retain(|key, _| keep(key)));
+        self.with_serving_memory(|memory| memory.needed.retain(|key, _| keep(key)));
     }
 
-    pub(crate) fn serving<T>(&self, f: impl FnOnce(&mut ServingMemory) -> T) -> T {
+    pub(crate) fn with_serving_memory<T>(&self, f: impl FnOnce(&mut ServingMemory) -> T) -> T {
         self.with_inner(|inner| f(&mut inner.serving))
     }
 
     /// Records the addresses of the replicas that a node's gateway uses.
     pub fn set_replicas_in_use(&self, node: &NodeName, addresses: Vec<String>) {
         let addresses = addresses.into_iter().collect();
-        self.serving(|memory| memory.replicas_in_use.insert(node.clone(), addresses));
+        self.with_serving_memory(|memory| memory.replicas_in_use.insert(node.clone(), addresses));
     }
 }
 
@@ -75,7 +75,7 @@ mod tests {
             live.set_revision_report(&node, key(number), RevisionReport::default());
         }
         live.retain_revision_reports(|(_, _, number)| *number == 3);
-        let left = |number| live.revision(&key(number)).len();
+        let left = |number| live.revision_reports(&key(number)).len();
         assert_eq!((left(1), left(2), left(3)), (0, 0, 1));
     }
 }

@@ -44,7 +44,7 @@ impl LeaderSoftState {
     }
 
     /// Returns the agent's report on its last upgrade request.
-    pub fn upgrade(&self, node: &NodeName) -> Option<UpgradeReport> {
+    pub fn upgrade_report(&self, node: &NodeName) -> Option<UpgradeReport> {
         self.with_inner(|inner| inner.connections.get(node)?.health.upgrade.clone())
     }
 
@@ -54,14 +54,14 @@ impl LeaderSoftState {
         self.with_inner(|inner| {
             if let Some(connection) = inner.connections.get_mut(node) {
                 connection.devices = encoded;
-                connection.trends.take(&report.devices);
+                connection.trends.record(&report.devices);
             }
         });
     }
 
     /// Returns a device's recent samples under its current worker, oldest first.
-    pub fn trend(&self, node: &NodeName, device: &str) -> Vec<DeviceSample> {
-        let samples = |connection: &AgentConnection| connection.trends.of(device);
+    pub fn device_trend(&self, node: &NodeName, device: &str) -> Vec<DeviceSample> {
+        let samples = |connection: &AgentConnection| connection.trends.device_samples(device);
         self.with_inner(|inner| inner.connections.get(node).map(samples).unwrap_or_default())
     }
 

@@ -23,7 +23,7 @@ pub type SessionSender = mpsc::Sender<Box<ToAgent>>;
 #[derive(Debug, Clone)]
 pub struct SessionHandle {
     pub id: u64,
-    pub send: SessionSender,
+    pub sender: SessionSender,
     pub capabilities: AgentCapabilities,
 }
 
@@ -31,13 +31,13 @@ pub struct SessionHandle {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AgentCapabilities {
     /// The agent can fingerprint the contents of a mount.
-    pub survey: bool,
+    pub fingerprints_mounts: bool,
     /// The agent can give users interactive access to its workers.
-    pub enter: bool,
+    pub allows_exec: bool,
     /// The agent can upgrade itself to another binary.
     pub upgrade: bool,
     /// The agent can probe connectivity to other nodes.
-    pub meet: bool,
+    pub probes_peers: bool,
     /// The agent can keep a fork's workers out of the caches that other runs read.
     pub cache_scopes: bool,
     /// The agent supports version 2 of the pipeline file, the keys that were added with it, and git
@@ -127,7 +127,7 @@ impl LeaderSoftState {
             let id = inner.next_session;
 
             let connection = inner.connection(node, now_ms);
-            connection.session = Some(SessionHandle { id, send: sender, capabilities });
+            connection.session = Some(SessionHandle { id, sender, capabilities });
             connection.last_seen_ms = now_ms;
             connection.reset_ms = None;
             connection.has_sent_hello = false;
@@ -174,7 +174,7 @@ impl LeaderSoftState {
     }
 
     /// Returns those of `nodes` that have no open session.
-    pub(crate) fn absent<'a>(
+    pub(crate) fn nodes_without_session<'a>(
         &self,
         nodes: impl Iterator<Item = &'a NodeName>,
     ) -> Vec<&'a NodeName> {
@@ -239,7 +239,7 @@ mod tests {
 
     #[tokio::test]
     async fn f12_new_leader_waits_for_node_session_until_reconnect_timeout() {
-        let (live, node) = (LeaderSoftState::by(|| 0), "n1".parse().expect("a name"));
+        let (live, node) = (LeaderSoftState::with_clock(|| 0), "n1".parse().expect("a name"));
         let comes = async {
             live.notify();
             tokio::task::yield_now().await;
@@ -247,7 +247,7 @@ mod tests {
         };
         let (met, id) = tokio::join!(biased; live.wait_for_session(&node), comes);
         assert_eq!(met.expect("it has come").id, id);
-        let late = LeaderSoftState::by(|| RECONNECT_TIMEOUT_MS);
+        let late = LeaderSoftState::with_clock(|| RECONNECT_TIMEOUT_MS);
         assert!(late.wait_for_session(&node).await.is_none(), "it would have come by now");
     }
 }

@@ -24,7 +24,7 @@ impl LeaderSoftState {
     }
 
     /// Returns the latest report on a worker.
-    pub fn worker(&self, key: &WorkerKey) -> Option<WorkerReport> {
+    pub fn worker_report(&self, key: &WorkerKey) -> Option<WorkerReport> {
         self.with_inner(|inner| inner.workers.get(key).cloned())
     }
 
@@ -98,8 +98,8 @@ mod tests {
         };
         live.set_worker_report(key.clone(), at(Phase::Finished, result));
         live.set_worker_report(key.clone(), at(Phase::Running, None));
-        assert!(live.worker(&key).expect("known").result.is_some());
+        assert!(live.worker_report(&key).expect("known").result.is_some());
         live.set_worker_report(key.clone(), at(Phase::Released, None));
-        assert_eq!(live.worker(&key).expect("known").phase, Phase::Released as i32);
+        assert_eq!(live.worker_report(&key).expect("known").phase, Phase::Released as i32);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use runyard_state::SweepStep;
 use runyard_state::entity::{BestTrial, TaskState};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::Cause;
 
 use super::summary::{BestTrialSummary, SweepSummary};
@@ -72,14 +72,14 @@ pub(super) fn conclude(summary: &SweepSummary<'_>) -> SweepStep {
         (trial, _) => (Cause::Failure, trial.or(summary.trials.first())),
     };
     let example = example.map_or_else(String::new, |trial| {
-        let reason = shortened(&trial.reason(summary.tune), QUOTE_BYTES_MAX);
+        let reason = truncate_with_ellipsis(&trial.reason(summary.tune), QUOTE_BYTES_MAX);
         format!("; trial {}: {reason}; see `runyard logs '{}'`", trial.number, trial.task.key)
     });
     SweepStep::Fail { cause, reason: format!("no trial has a score; {trials}{example}") }
 }
 
 fn describe_best(summary: &SweepSummary<'_>, best: &BestTrialSummary<'_>) -> String {
-    let values = shortened(&best.trial.task.label, QUOTE_BYTES_MAX);
+    let values = truncate_with_ellipsis(&best.trial.task.label, QUOTE_BYTES_MAX);
     let metric = &summary.tune.metric.name;
     let value = rounded(best.trial.value.unwrap_or(f64::NAN));
     let winner = format!("trial {} is best, with {metric} {value} ({values})", best.trial.number);

@@ -51,8 +51,8 @@ fn new_values(soft_state: &LeaderSoftState, task: &Task, steps: &[u64]) -> Optio
 
     // As for the task's metrics, the lowest rank that reports counts.
     let ranks = 0..attempt.workers.len() as u32;
-    let mut reports =
-        ranks.filter_map(|rank| soft_state.worker(&WorkerKey { attempt: key.clone(), rank }));
+    let mut reports = ranks
+        .filter_map(|rank| soft_state.worker_report(&WorkerKey { attempt: key.clone(), rank }));
     // A worker that has exited has nothing left to stop, and its result brings its values.
     let report =
         reports.find(|report| report.rungs.is_some()).filter(|report| report.exit.is_none())?;

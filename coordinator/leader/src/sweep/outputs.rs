@@ -7,7 +7,7 @@ use runyard_types::{Digest, Name, StageName};
 use super::summary::summarize_sweep;
 
 /// Returns the root of an output of the best trial.
-pub(crate) fn best(
+pub(crate) fn best_trial_output(
     state: &State,
     run: &Run,
     stage: &StageName,
@@ -18,7 +18,7 @@ pub(crate) fn best(
 
 /// Returns the roots of an output of the `count` best complete trials, at the paths `1`, `2` and so
 /// on. Without `output`, returns all their outputs, at `1/NAME` and so on.
-pub(crate) fn top(
+pub(crate) fn top_trial_outputs(
     state: &State,
     run: &Run,
     stage: &StageName,

@@ -36,7 +36,7 @@ pub(super) fn cache_key(
     let tune = stage.tune.as_deref()?;
     let mut sources = task.inputs.iter().map(|input| &input.source);
     if !stage.cache
-        || sources.any(|source| matches!(source, ResolvedSource::Mount { found: None, .. }))
+        || sources.any(|source| matches!(source, ResolvedSource::Mount { fingerprint: None, .. }))
     {
         return None;
     }

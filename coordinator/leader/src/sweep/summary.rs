@@ -58,7 +58,8 @@ pub fn summarize_sweep<'a>(
     let tune = run.pipeline.stage(stage.as_str())?.tune.as_deref()?;
     let mut tasks = state.stage_tasks(&run.project, &run.name, stage);
     let task = tasks.next()?;
-    let mut trials: Vec<_> = tasks.filter_map(|task| TrialSummary::of(task, tune, now)).collect();
+    let mut trials: Vec<_> =
+        tasks.filter_map(|task| TrialSummary::from_task(task, tune, now)).collect();
     let gpu_ms = trials.iter().map(|trial| trial.gpu_ms).sum();
     let run_ms = trials.iter().map(|trial| trial.run_ms).sum();
 

@@ -20,7 +20,7 @@ use runyard_types::{
 };
 
 use super::{RememberedTrial, SweepStore, SweepSummary, advance_sweep, summarize_sweep};
-use crate::{LeaderSoftState, TaskReadiness, task_readiness, variables};
+use crate::{LeaderSoftState, TaskReadiness, task_readiness, task_variables};
 
 const RANDOM: &str = "method: random, parameters: { x: { min: 0.0, max: 1.0 } }";
 
@@ -113,9 +113,9 @@ impl SweepCluster {
             let stage = run.pipeline.stage(task.stage.as_ref().expect("a stage's").as_str());
             let stage = stage.expect("a stage");
             let resolution = match task_readiness(state, run, stage, task) {
-                Ok(TaskReadiness::Is(resolution)) => resolution,
+                Ok(TaskReadiness::Resolved(resolution)) => resolution,
                 Ok(TaskReadiness::Runs(inputs)) => {
-                    let env = variables(state, run, stage, task).expect("variables");
+                    let env = task_variables(state, run, stage, task).expect("variables");
                     Resolution::Queue { content_key: None, inputs, env, reason: String::new() }
                 }
                 Err((cause, reason)) => Resolution::Fail { cause, reason },

@@ -58,7 +58,7 @@ pub struct TrialSummary<'a> {
 
 impl<'a> TrialSummary<'a> {
     /// Returns `None` if the task is not a trial.
-    pub fn of(task: &'a Task, tune: &Tune, now: TimestampMs) -> Option<Self> {
+    pub fn from_task(task: &'a Task, tune: &Tune, now: TimestampMs) -> Option<Self> {
         let trial = task.trial()?;
         let value = match (task.state, trial.stopped_at) {
             (TaskState::Succeeded, _) => task.result.metrics.get(&tune.metric.name).copied(),
@@ -87,7 +87,7 @@ impl<'a> TrialSummary<'a> {
             number: task.key.index?,
             status,
             value,
-            gpu_ms: attempts().map(|attempt| attempt.spent(now).device_ms).sum(),
+            gpu_ms: attempts().map(|attempt| attempt.resource_usage(now).device_ms).sum(),
             run_ms: durations_ms.sum(),
         })
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use runyard_leader::release::gate_sources;
-use runyard_leader::{LeaderSoftState, TaskReadiness, promotion, task_readiness};
+use runyard_leader::{LeaderSoftState, TaskReadiness, gate_promotion, task_readiness};
 use runyard_pipeline::StageKind;
 use runyard_state::entity::{
     GateVerdict, OutputRoot, RevisionState, Run, Task, TaskResult, TaskState,
@@ -87,7 +87,7 @@ impl Cluster {
         }
 
         let resolution = match task_readiness(state, run, stage, task).expect("its inputs exist") {
-            TaskReadiness::Is(resolution) => resolution,
+            TaskReadiness::Resolved(resolution) => resolution,
             TaskReadiness::Runs(inputs) => Resolution::Queue {
                 content_key: None,
                 inputs,
@@ -120,7 +120,7 @@ impl Cluster {
             record: Digest::of(b"record"),
             summary: verdict.as_str().to_owned(),
             inconclusive: gate.inconclusive,
-            promote: promotion(state, run, gate).expect("a model"),
+            promote: gate_promotion(state, run, gate).expect("a model"),
             champion: state.champion_of(&task.key),
             sources: gate_sources(&self.repository, state, run, stage),
         })))
@@ -128,7 +128,7 @@ impl Cluster {
 
     fn deploy(&self) -> Option<Command> {
         let state = &self.env.state;
-        let (commands, _) = runyard_leader::deploy(
+        let (commands, _) = runyard_leader::deployment_commands(
             &LeaderSoftState::new(),
             state,
             state.clock.elapsed,
@@ -142,15 +142,21 @@ impl Cluster {
 
     fn roll_out(&self) -> Option<Command> {
         self.env.state.deployments.values().find_map(|entity| {
-            let rolling = entity.rolling().filter(|_| self.env.state.queued.is_empty())?;
+            let rolling = entity.rolling_revision().filter(|_| self.env.state.queued.is_empty())?;
             let (project, deployment, revision) =
                 (entity.project.clone(), entity.name.clone(), rolling.number);
             let name = format!("{deployment}@{revision}");
 
             if self.failing.contains(&name) {
                 let what = RevisionOutcome::Failed { reason: "not ready".into() };
-                let report =
-                    ReportRevision { project, deployment, revision, what, requests: 0, errors: 0 };
+                let report = ReportRevision {
+                    project,
+                    deployment,
+                    revision,
+                    outcome: what,
+                    requests: 0,
+                    errors: 0,
+                };
                 return Some(Command::ReportRevision(report));
             }
             if rolling.state == RevisionState::Starting {

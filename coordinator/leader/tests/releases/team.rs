@@ -1,6 +1,6 @@
 //! What a team does to a cluster, and what it sees. The cluster settles after each action.
 
-use runyard_leader::promotion;
+use runyard_leader::gate_promotion;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_pipeline::StageKind;
 use runyard_state::entity::{Deployment, Model, Revision, Role};
@@ -39,7 +39,7 @@ pub(crate) fn alias_move(alias: &str, version: u64) -> SetAlias {
 /// Actions.
 impl Cluster {
     /// Returns a cluster in which run `m-1` has released version 1.
-    pub(crate) fn live() -> Self {
+    pub(crate) fn soft_state() -> Self {
         let mut cluster = Self::new();
         cluster.train("first").has_live(1);
         cluster
@@ -162,7 +162,7 @@ impl Cluster {
         let (principal, reason) = ("ada".to_owned(), "checked".to_owned());
 
         if let StageKind::Gate(gate) = &stage.kind {
-            let promote = promotion(state, run, gate).expect("a model");
+            let promote = gate_promotion(state, run, gate).expect("a model");
             return Command::ApproveGate(ApproveGate { task, approve, principal, reason, promote });
         }
         let (run, stage) = (run.name.clone(), stage.name.clone());

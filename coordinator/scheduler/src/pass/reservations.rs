@@ -43,12 +43,12 @@ impl ClassReservations {
         for &QueueEntry { demand: index, position } in entries {
             let demand = &pass.queue[index];
             let previous = remembered.get(&demand.key);
-            let keeps_reservation = demand.has_borrowers || !demand.promised.is_empty();
+            let keeps_reservation = demand.has_borrowers || !demand.promised_nodes.is_empty();
             if previous.is_none() && !keeps_reservation {
                 continue;
             }
             // A trial must not gather GPUs that its owner would have to give back.
-            if demand.promised.is_empty() && pass.accounts.rank(index) == FairRank::Surplus {
+            if demand.promised_nodes.is_empty() && pass.accounts.rank(index) == FairRank::Surplus {
                 continue;
             }
 
@@ -58,15 +58,15 @@ impl ClassReservations {
                 continue;
             }
 
-            let promised = demand.promised.iter().map(|name| (name, 0));
-            let nodes = if demand.is_made_room { &[] } else { nodes };
+            let promised = demand.promised_nodes.iter().map(|name| (name, 0));
+            let nodes = if demand.is_awaiting_preemption { &[] } else { nodes };
             let previous_nodes =
                 nodes.iter().map(|(name, shortfall)| (name, *shortfall)).chain(promised);
             let previous_nodes = previous_nodes
                 .filter_map(|(name, shortfall)| Some((pass.view.node_index(name)?, shortfall)));
             let age = previous.map_or(usize::MAX, |&(precedence, _)| precedence);
             lasting.push((
-                (demand.promised.is_empty(), age, position),
+                (demand.promised_nodes.is_empty(), age, position),
                 index,
                 previous_nodes.collect(),
             ));
@@ -99,7 +99,7 @@ impl SchedulingPass<'_> {
         let demand = &self.queue[index];
         let charge = self.accounts.charges[index];
         let previous_nodes = reservations.previous_nodes(index).cloned();
-        if previous_nodes.is_some() && demand.is_made_room {
+        if previous_nodes.is_some() && demand.is_awaiting_preemption {
             let hold = self.new_hold(index, previous_nodes.into_iter().flatten().collect());
             return self.apply_hold(ResourceHold { is_lasting: true, ..hold });
         }
@@ -164,7 +164,7 @@ impl SchedulingPass<'_> {
     ) -> Option<Vec<(usize, u64)>> {
         let demand = &self.queue[index];
         let entry = &mut self.classes[self.class_indexes[index]];
-        if entry.is_reservable == Some(false) && demand.promised.is_empty() {
+        if entry.is_reservable == Some(false) && demand.promised_nodes.is_empty() {
             return None;
         }
 
@@ -172,7 +172,7 @@ impl SchedulingPass<'_> {
         let lender = demand.has_borrowers.then_some(&demand.key);
         let is_held_by_demand = |node_index: usize| {
             previous_nodes.contains_key(&node_index)
-                || demand.promised.contains(view.nodes[node_index].name)
+                || demand.promised_nodes.contains(view.nodes[node_index].name)
         };
         let search = ReservationSearch {
             view,
@@ -339,5 +339,5 @@ impl SchedulingPass<'_> {
 
 /// Returns whether the demand has to gather several GPUs or nodes.
 fn is_large(demand: &Demand) -> bool {
-    demand.resources.gpu.count > 1 || demand.gang() > 1
+    demand.resources.gpu.count > 1 || demand.gang_size() > 1
 }

@@ -155,7 +155,7 @@ impl Scenario {
             (Some(why), _) => Availability::Cordoned(why.into()),
             (_, Some(why)) => Availability::Draining(why.into()),
             _ if args.get("unwell").is_some() => {
-                Availability::Unwell(args.get("unwell").unwrap_or_default().into())
+                Availability::Unhealthy(args.get("unwell").unwrap_or_default().into())
             }
             _ if args.get("unreachable").is_some() => Availability::Unreachable,
             _ if args.get("lost").is_some() => Availability::Lost,
@@ -168,15 +168,15 @@ impl Scenario {
             devices,
             availability,
             networks: args.list("net").into_iter().map(str::to_owned).collect(),
-            behind: args.get("nat").map(str::to_owned),
-            apart: args.list("apart").into_iter().map(apart).collect(),
+            nat_address: args.get("nat").map(str::to_owned),
+            gang_exclusions: args.list("apart").into_iter().map(apart).collect(),
             mounts: args.list("mounts").into_iter().map(str::to_owned).collect(),
-            containers: args.get("containers").is_some(),
+            has_containers: args.get("containers").is_some(),
             arch: args.get("arch").and_then(Arch::parse),
             taints: args.list("taints").iter().map(|one| one.parse().expect("a taint")).collect(),
             labels: args.labels().map(|(key, value)| (key, value.to_owned())).collect(),
-            left_ms: args.parsed("left"),
-            closes_ms: args.parsed("closes"),
+            ends_in_ms: args.parsed("left"),
+            maintenance_in_ms: args.parsed("closes"),
             ..Node::default()
         };
         self.cluster.nodes.insert(node_name(name), node);
@@ -186,7 +186,7 @@ impl Scenario {
         let node = self.cluster.nodes.get_mut(name).expect("a node named before");
         node.cpu_used.0 += args.cpu(0).0;
         node.memory_used.0 += args.bytes("mem", 0).0;
-        node.tenants.extend(args.get("by").map(|by| WorkerAllocation {
+        node.allocations.extend(args.get("by").map(|by| WorkerAllocation {
             name: by.to_owned(),
             cpu: args.cpu(0),
             memory: args.bytes("mem", 0),
@@ -252,7 +252,7 @@ impl Scenario {
     fn quota(&mut self, args: &Args<'_>) {
         let [held, served, most] =
             ["held", "served", "most"].map(|key| args.number(key, 0) * 1_000);
-        let quota = GpuQuota { held, served, most };
+        let quota = GpuQuota { held, held_by_replicas: served, limit: most };
         self.cluster.gpu_quotas.insert(ProjectName::default_project(), quota);
     }
 
@@ -297,15 +297,15 @@ impl Scenario {
             fork: false,
             needs_new_agent: false,
             avoid: avoid.collect(),
-            preferred: preferred.collect(),
-            lasts_ms: args.parsed("lasts"),
+            cached_inputs: preferred.collect(),
+            max_duration_ms: args.parsed("lasts"),
             expected_ms: args.number("expected", 0),
-            promised: args.list("kept").into_iter().map(node_name).collect(),
+            promised_nodes: args.list("kept").into_iter().map(node_name).collect(),
             interruption: args
                 .get("resumes")
                 .map_or(PreemptionBehavior::Restarts, |_| PreemptionBehavior::Resumes),
             lends_reservation: true,
-            is_made_room: args.get("kept").is_some(),
+            is_awaiting_preemption: args.get("kept").is_some(),
             ..Demand::new(task(key), resources)
         }
     }

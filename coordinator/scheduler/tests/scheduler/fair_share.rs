@@ -89,9 +89,9 @@ fn user_who_was_busy_yesterday_is_served_at_once_but_gets_less() {
 #[test]
 fn submission_priority_orders_only_the_users_own_work() {
     let mut fleet = FleetModel::new(1, 2, 16);
-    fleet.submit("ann", 1, HOUR).own_priority = 999;
+    fleet.submit("ann", 1, HOUR).owner_priority = 999;
     let urgent = fleet.submit("ann", 1, HOUR);
-    urgent.own_priority = 1_000;
+    urgent.owner_priority = 1_000;
     let urgent = urgent.key.clone();
     let other = fleet.submit("bob", 1, HOUR).key.clone();
     fleet.settle();
@@ -121,7 +121,7 @@ fn waiting_tasks_of_equal_users_alternate() {
 fn shares_follow_weights_and_leave_what_a_quota_or_a_short_queue_cannot_use() {
     let mut fleet = FleetModel::new(2, 8, 16);
     fleet.cluster.sharing.weights.insert(account("a/ann").0, 2);
-    let quota = GpuQuota { most: 1_000, ..GpuQuota::default() };
+    let quota = GpuQuota { limit: 1_000, ..GpuQuota::default() };
     fleet.cluster.gpu_quotas.insert(account("c/kim").0, quota);
     for (user, jobs) in [("a/ann", 20), ("a/bob", 3), ("b/eve", 20), ("c/kim", 20)] {
         (0..jobs).for_each(|_| _ = fleet.submit(user, 1, HOUR));
@@ -134,7 +134,7 @@ fn shares_follow_weights_and_leave_what_a_quota_or_a_short_queue_cannot_use() {
 #[test]
 fn large_job_keeps_its_projects_quota_while_the_order_changes() {
     let mut fleet = FleetModel::new(2, 8, 16);
-    let quota = GpuQuota { most: 4_000, ..GpuQuota::default() };
+    let quota = GpuQuota { limit: 4_000, ..GpuQuota::default() };
     fleet.cluster.gpu_quotas.insert(ProjectName::default_project(), quota);
     backlog(&mut fleet, "ann", 1);
     let large = fleet.submit("bob", 4, HOUR).key.clone();
@@ -171,7 +171,7 @@ fn trials_are_preempted_down_to_their_owners_share_and_those_without_checkpoints
 fn trials_give_their_projects_quota_back_down_to_their_owners_share() {
     for nodes in [1, 2] {
         let mut fleet = FleetModel::new(nodes, 4, 16);
-        let quota = GpuQuota { most: 4_000, ..GpuQuota::default() };
+        let quota = GpuQuota { limit: 4_000, ..GpuQuota::default() };
         fleet.cluster.gpu_quotas.insert(ProjectName::default_project(), quota);
         (0..12).for_each(|_| _ = submit_trial(&mut fleet, "ann", 1, PreemptionBehavior::Resumes));
         fleet.settle();
@@ -186,7 +186,7 @@ fn trials_give_their_projects_quota_back_down_to_their_owners_share() {
 #[test]
 fn no_trial_is_preempted_for_quota_if_the_task_would_then_find_no_node() {
     let mut fleet = FleetModel::new(2, 4, 4);
-    let quota = GpuQuota { most: 4_000, ..GpuQuota::default() };
+    let quota = GpuQuota { limit: 4_000, ..GpuQuota::default() };
     fleet.cluster.gpu_quotas.insert(ProjectName::default_project(), quota);
     (0..2).for_each(|_| fleet.submit("other/eve", 0, HOUR).resources.cpu.0 = 2_500);
     fleet.settle();
@@ -254,7 +254,7 @@ proptest! {
     fn every_job_of_any_mix_finishes_within_its_quota(jobs in mixed_jobs(), quota in 6..10u64) {
         let mut fleet = FleetModel::new(3, 4, 8);
         let (project, most) = (account("a/ann").0, quota * 1_000);
-        fleet.cluster.gpu_quotas.insert(project.clone(), GpuQuota { most, ..GpuQuota::default() });
+        fleet.cluster.gpu_quotas.insert(project.clone(), GpuQuota { limit: most, ..GpuQuota::default() });
         let mut jobs = jobs.into_iter();
         loop {
             for (user, gpus, nodes, cpus, minutes, class, flags) in jobs.by_ref().take(6) {

@@ -98,7 +98,7 @@ impl FleetModel {
             let (demand, cpu) = (&run.job.demand, run.job.demand.resources.cpu);
             let used = cluster.sharing.usage.entry(account_of(demand)).or_default();
             used.gpu.held += demand.gpu_thousandths();
-            used.cpu.held += cpu.0 * demand.gang() as u64;
+            used.cpu.held += cpu.0 * demand.gang_size() as u64;
             if let Some(quota) = cluster.gpu_quotas.get_mut(&demand.key.project) {
                 quota.held += demand.gpu_thousandths();
             }
@@ -152,7 +152,7 @@ impl FleetModel {
         for placement in plan.placements {
             let at = self.queue.iter().position(|job| job.demand.key == placement.task);
             let mut job = self.queue.remove(at.expect("it is queued"));
-            (job.demand.promised, job.demand.has_borrowers) = (BTreeSet::new(), false);
+            (job.demand.promised_nodes, job.demand.has_borrowers) = (BTreeSet::new(), false);
             let lender =
                 plan.reservations.iter().find(|one| one.borrowers.contains(&placement.task));
             let borrowed_from = lender.map(|one| one.task.clone());
@@ -205,7 +205,8 @@ impl FleetModel {
                 self.queue.push(job);
             }
             let job = self.queue.iter_mut().find(|job| job.demand.key == preemption.task);
-            job.expect("it is queued").demand.promised = preemption.nodes.iter().cloned().collect();
+            job.expect("it is queued").demand.promised_nodes =
+                preemption.nodes.iter().cloned().collect();
         }
         !found.is_empty()
     }

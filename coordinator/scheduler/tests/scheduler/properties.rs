@@ -41,21 +41,21 @@ fn node() -> impl Strategy<Value = Node> {
             devices,
             availability,
             networks,
-            behind: (cpu == 3).then(|| "203.0.113.7".to_owned()),
-            apart: (used == 5)
+            nat_address: (cpu == 3).then(|| "203.0.113.7".to_owned()),
+            gang_exclusions: (used == 5)
                 .then(|| (String::new(), "n-9 can't reach it".to_owned()))
                 .into_iter()
                 .collect(),
             mounts: if cpu % 2 == 0 { vec!["/data".into()] } else { Vec::new() },
-            containers: cpu % 3 == 0,
+            has_containers: cpu % 3 == 0,
             refuses_forks: cpu % 5 == 0,
             has_old_agent: cpu == 6,
             arch: Some(if cpu % 4 == 1 { Arch::Aarch64 } else { Arch::X86_64 }),
             taints: if cpu == 7 { vec!["team=a".parse().expect("a taint")] } else { Vec::new() },
             labels: (cpu % 2 == 1).then(|| ("disk".into(), "nvme".into())).into_iter().collect(),
-            left_ms: (used == 2).then_some(cpu * 1_000),
-            closes_ms: (used == 4).then_some(cpu * 1_000),
-            tenants: Vec::new(),
+            ends_in_ms: (used == 2).then_some(cpu * 1_000),
+            maintenance_in_ms: (used == 4).then_some(cpu * 1_000),
+            allocations: Vec::new(),
         },
     )
 }
@@ -122,11 +122,11 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
                 .map(|(n, d)| (name(n), d.map(|d| format!("GPU-{n}-{d}"))))
                 .into_iter()
                 .collect(),
-            preferred: bytes.map(|n| (name(n), ByteSize(7))).into_iter().collect(),
-            lasts_ms: (gang.1 > 1).then_some(cpu.0 * 1_000),
+            cached_inputs: bytes.map(|n| (name(n), ByteSize(7))).into_iter().collect(),
+            max_duration_ms: (gang.1 > 1).then_some(cpu.0 * 1_000),
             expected_ms: cpu.0 * 1_000,
-            promised: (gang.0 == 2 && gpu.2 == 2).then(|| name(0)).into_iter().collect(),
-            is_made_room: gang.0 == 2 && gpu.2 == 2,
+            promised_nodes: (gang.0 == 2 && gpu.2 == 2).then(|| name(0)).into_iter().collect(),
+            is_awaiting_preemption: gang.0 == 2 && gpu.2 == 2,
             ..Demand::new(key, resources)
         }
     });
@@ -221,13 +221,15 @@ fn could_start(cluster: &ClusterSnapshot, demand: &Demand, kept: &[NodeName]) ->
             && !kept.contains(name)
             && !demand.avoid.contains(&(name.clone(), None))
             && (demand.mounts.is_empty() || !node.mounts.is_empty())
-            && (!demand.container || node.containers)
+            && (!demand.container || node.has_containers)
             && !(demand.fork && node.refuses_forks)
             && !(demand.needs_new_agent && node.has_old_agent)
             && (demand.nodes < 2
-                || !node.apart.contains_key(demand.network.as_deref().unwrap_or("")))
-            && node.left_ms.is_none_or(|left| demand.lasts_ms.is_some_and(|lasts| lasts <= left))
-            && node.closes_ms.is_none_or(|closes| demand.expected_ms <= closes)
+                || !node.gang_exclusions.contains_key(demand.network.as_deref().unwrap_or("")))
+            && node
+                .ends_in_ms
+                .is_none_or(|left| demand.max_duration_ms.is_some_and(|lasts| lasts <= left))
+            && node.maintenance_in_ms.is_none_or(|closes| demand.expected_ms <= closes)
             && node.taints.iter().all(|taint| wanted.tolerates(taint))
             && wanted.constraints.iter().all(|all| all.arch.is_none() || all.arch == node.arch)
             && wanted.constraints.iter().flat_map(|all| &all.labels).all(|(key, values)| {
@@ -328,7 +330,7 @@ proptest! {
         let mut queue = queue.clone();
         queue.retain(|demand| plan.waiting.iter().any(|waiting| waiting.task == demand.key));
         for demand in queue.iter_mut().filter(|demand| demand.key == room.task) {
-            demand.promised = room.nodes.iter().cloned().collect();
+            demand.promised_nodes = room.nodes.iter().cloned().collect();
         }
         let goes_to = |gone: &[&PreemptibleAttempt]| {
             let placements = schedule(&left(&after, gone), &queue, &LIMITS).placements;
@@ -400,7 +402,7 @@ proptest! {
                 }).collect();
                 let (cpu_used, memory_used) = (CpuMilli(0), ByteSize(0));
                 (name.clone(), Node { cpu_used, memory_used, devices,
-                    availability: Availability::Open, apart: BTreeMap::new(), left_ms: None, closes_ms: None, ..node.clone() })
+                    availability: Availability::Open, gang_exclusions: BTreeMap::new(), ends_in_ms: None, maintenance_in_ms: None, ..node.clone() })
             }).collect(), ..ClusterSnapshot::default() };
             let alone = Demand { network: None, avoid: BTreeSet::new(), mounts: Vec::new(), container: false, fork: false, needs_new_agent: false, ..demand.clone() };
             let fits = runyard_scheduler::check_ever_schedulable(&cluster, &alone.resources, alone.nodes);

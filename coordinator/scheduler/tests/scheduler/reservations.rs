@@ -91,7 +91,7 @@ fn nothing_is_preempted_for_cpus_that_an_earlier_reservation_would_take() {
     // An earlier preemption for this job was in vain, but it still goes first.
     let promised = fleet.cluster.nodes.keys().cloned().collect();
     let large = fleet.submit("bob", 0, HOUR);
-    (large.resources.cpu, large.promised) = (CpuMilli(6_000), promised);
+    (large.resources.cpu, large.promised_nodes) = (CpuMilli(6_000), promised);
     fleet.settle();
     fleet.submit("kim", 1, HOUR);
     fleet.settle();

@@ -129,7 +129,7 @@ fn start(
 fn arrive(cluster: &mut ClusterSnapshot, demand: &Demand) -> TestCaseResult {
     let plan = schedule(cluster, std::slice::from_ref(demand), &PassOptions::default());
     let rooms = rooms(cluster, demand);
-    prop_assert_eq!(plan.placements.len() == 1, rooms.len() >= demand.gang());
+    prop_assert_eq!(plan.placements.len() == 1, rooms.len() >= demand.gang_size());
     let workers: Vec<_> = plan.placements.iter().flat_map(|one| &one.workers).collect();
     if demand.resources.gpu.share.is_some() {
         let shared = || rooms.iter().map(|all| all.iter().filter(|one| !one.shares.is_empty()));
@@ -157,7 +157,7 @@ proptest! {
         queue in queue(),
         most in prop_oneof![Just(1_000), Just(2_000), Just(1_000_000_u64)],
     ) {
-        let quota = GpuQuota { held: 300, served: 0, most };
+        let quota = GpuQuota { held: 300, held_by_replicas: 0, limit: most };
         cluster.gpu_quotas.insert(ProjectName::default_project(), quota);
         let plan = schedule(&cluster, &queue, &PassOptions::default());
         let mut held = quota.held;

@@ -100,7 +100,7 @@ fn shares_fill_one_gpu_before_they_open_the_next() {
 fn share_takes_the_fullest_shared_gpu_even_if_its_inputs_are_elsewhere() {
     let fleet = cluster(&[&[gpu(&[])], &[gpu(&[]), gpu(&[200]), gpu(&[700]), gpu(&[701])]]);
     let preferred = [(node_name("a"), ByteSize(GB))].into();
-    assert_eq!(outcome(&fleet, Demand { preferred, ..part(300) }), "b2");
+    assert_eq!(outcome(&fleet, Demand { cached_inputs: preferred, ..part(300) }), "b2");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn mig_request_gets_only_an_instance_of_its_profile() {
 #[test]
 fn quota_counts_shares_in_proportion_and_no_device_choice_exceeds_it() {
     let mut fleet = cluster(&[&[small_gpu(), gpu(&[])]]);
-    let quota = GpuQuota { held: 500, served: 0, most: 1_000 };
+    let quota = GpuQuota { held: 500, held_by_replicas: 0, limit: 1_000 };
     fleet.gpu_quotas.insert(ProjectName::default_project(), quota);
     assert_eq!(
         outcomes(&fleet, &[part(250), part(500)]),

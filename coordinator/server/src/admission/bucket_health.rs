@@ -73,7 +73,7 @@ impl BucketHealth {
             self.reading().check_started_at = Some(Instant::now());
             let store = Arc::clone(store);
             let check = move || -> Result<(), StoreError> {
-                store.reach()?;
+                store.check_reachable()?;
                 if must_probe { store.side_files().probe() } else { Ok(()) }
             };
             let Ok(result) = blocking(check).await else { return };

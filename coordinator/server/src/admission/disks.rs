@@ -32,7 +32,7 @@ const MIN_FREE_DIVISOR: u64 = 20;
 pub(crate) const OK: &str = "ok";
 const RESERVE: &str = "reserve";
 pub(crate) const FULL: &str = "full";
-pub(crate) const AWAY: &str = "away";
+pub(crate) const UNREACHABLE: &str = "away";
 
 /// The latest free-space readings of the WAL disk and the blob disk.
 #[derive(Debug, Default)]
@@ -82,13 +82,13 @@ impl DiskMonitor {
 
 impl DiskMonitor {
     /// Creates a monitor that also reports when `read_model` had to be rebuilt.
-    pub(crate) fn with(read_model: &Arc<ReadModel>) -> Self {
+    pub(crate) fn with_read_model(read_model: &Arc<ReadModel>) -> Self {
         Self { read_model: Some(Arc::clone(read_model)), ..Self::default() }
     }
 
     /// Polls both disks until `stop` is cancelled. They are polled independently, because one may
     /// hang (an unreachable file server, for example).
-    pub(crate) async fn keep(
+    pub(crate) async fn run(
         self: Arc<Self>,
         wal_dir: PathBuf,
         store: Arc<BlobStore>,
@@ -113,7 +113,7 @@ impl DiskMonitor {
     }
 
     /// Returns the status of the WAL disk, given the `state` that consensus reports for it.
-    pub(crate) fn log(&self, state: DiskState) -> Option<DiskRoom> {
+    pub(crate) fn wal_status(&self, state: DiskState) -> Option<DiskRoom> {
         let (space, _) = last_reading(&self.log)?;
         let rebuilt_ms = self.read_model.as_ref().map_or(0, |model| model.rebuilt_ms());
         Some(DiskRoom {
@@ -125,11 +125,11 @@ impl DiskMonitor {
     }
 
     /// Returns the status of the blob disk.
-    pub(crate) fn blobs(&self) -> Option<DiskRoom> {
+    pub(crate) fn blob_status(&self) -> Option<DiskRoom> {
         if let Some(bucket) = self.bucket.get() {
             let (state, trouble) = match bucket.trouble() {
                 None => (OK, String::new()),
-                Some(trouble) => (if trouble.is_full { FULL } else { AWAY }, trouble.reason),
+                Some(trouble) => (if trouble.is_full { FULL } else { UNREACHABLE }, trouble.reason),
             };
             return Some(DiskRoom {
                 state: state.to_owned(),
@@ -141,7 +141,7 @@ impl DiskMonitor {
 
         let (space, read_at) = last_reading(&self.blobs)?;
         let state = if read_at.elapsed() > RESPONSE_TIMEOUT {
-            AWAY
+            UNREACHABLE
         } else if space.has_space_for_packs() {
             OK
         } else {
@@ -190,16 +190,17 @@ mod tests {
         let path = dir.path().join("read-model");
         fs_err::write(&path, "it should be a folder").expect("written");
         let log = Mutex::new(Some((DiskSpace { total: 7, free: 7 }, Instant::now())));
-        let disks = DiskMonitor { log, ..DiskMonitor::with(&Arc::new(ReadModel::open(&path))) };
-        let room = disks.log(DiskState::Ready).expect("it was looked at");
+        let disks =
+            DiskMonitor { log, ..DiskMonitor::with_read_model(&Arc::new(ReadModel::open(&path))) };
+        let room = disks.wal_status(DiskState::Ready).expect("it was looked at");
         assert_ne!(room.rebuilt_ms, 0);
     }
 
     #[test]
     fn f12_blob_disk_is_reported_unreachable_when_probe_stalls() {
-        for (silent, state) in [(Duration::ZERO, OK), (RESPONSE_TIMEOUT * 2, AWAY)] {
+        for (silent, state) in [(Duration::ZERO, OK), (RESPONSE_TIMEOUT * 2, UNREACHABLE)] {
             let room = DiskMonitor::with_blob_dir_unresponsive_for(silent)
-                .blobs()
+                .blob_status()
                 .expect("it was looked at");
             assert_eq!(room.state, state);
         }

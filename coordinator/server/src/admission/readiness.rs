@@ -5,7 +5,7 @@ use runyard_pki::expiry;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_support::wall_ms;
 
-use super::disks::{AWAY, DiskMonitor, FULL};
+use super::disks::{DiskMonitor, FULL, UNREACHABLE};
 
 /// Returns one line for each certificate that expires soon.
 fn expiry_warnings(cluster: &ClusterIdentity, now_ms: u64) -> String {
@@ -36,19 +36,19 @@ pub(crate) fn readiness(
         body.push_str("the WAL disk is full: new work is rejected\n");
     }
 
-    let blobs = disks.blobs();
+    let blobs = disks.blob_status();
     let is_bucket = blobs.as_ref().is_some_and(|disk| !disk.bucket.is_empty());
     match blobs.map(|disk| disk.state).as_deref() {
         Some(FULL) if is_bucket => {
             body.push_str("the blob bucket is full: code and results cannot be uploaded\n");
         }
-        Some(AWAY) if is_bucket => body.push_str(
+        Some(UNREACHABLE) if is_bucket => body.push_str(
             "the blob bucket is unusable: code and results cannot be uploaded or downloaded\n",
         ),
         Some(FULL) => {
             body.push_str("the blob disk is full: code and results cannot be uploaded\n");
         }
-        Some(AWAY) => body.push_str(
+        Some(UNREACHABLE) => body.push_str(
             "the blob directory is unreachable: code and results cannot be uploaded or downloaded\n",
         ),
         _ => {}
@@ -70,7 +70,7 @@ mod tests {
     #[tokio::test]
     async fn f8_readiness_probe_reports_full_disk_but_stays_ready() {
         let ctx = TestServer::new().await.ctx;
-        let ready = |disks: &DiskMonitor| readiness(&ctx.replicated.status(), disks, &ctx.group);
+        let ready = |disks: &DiskMonitor| readiness(&ctx.replicated.status(), disks, &ctx.identity);
         assert_eq!(ready(&DiskMonitor::default()).as_deref(), Ok("ok\n"));
         let told = ready(&DiskMonitor::with_full_blob_disk()).expect("it is ready");
         assert!(told.starts_with("ok\n") && told.contains("blob disk is full"), "{told}");
@@ -82,15 +82,19 @@ mod tests {
     #[tokio::test]
     async fn f42_readiness_probe_reports_expiring_ca() {
         let ctx = TestServer::new().await.ctx;
-        let group = &ctx.group;
-        let (_, end) = group.authorities().shown.earliest_chain_expiry().expect("it has one");
+        let group = &ctx.identity;
+        let (_, end) = group.authorities().current.earliest_chain_expiry().expect("it has one");
         assert_eq!(expiry_warnings(group, wall_ms()), "");
         let told = expiry_warnings(group, end - 86_400_000);
         assert_eq!(told, "the cluster's CA certificate expires in 24 hours\n");
         let trouble = Some("no random bytes".to_owned());
-        ctx.group.certificates.note(
+        ctx.identity.certificates.record_status(
             "users",
-            CertificateStatus { until_ms: end, trouble, ..CertificateStatus::default() },
+            CertificateStatus {
+                until_ms: end,
+                renewal_error: trouble,
+                ..CertificateStatus::default()
+            },
         );
         let told = readiness(&ctx.replicated.status(), &ctx.disks, group).expect("it is ready");
         assert!(told.contains("this coordinator's certificate for users"), "{told}");

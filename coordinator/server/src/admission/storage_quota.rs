@@ -11,7 +11,7 @@ use crate::grpc_status::refused;
 ///
 /// # Errors
 /// `ResourceExhausted` if the quota is used up; the message says whom to ask.
-pub(crate) fn check_stored(
+pub(crate) fn check_storage_quota(
     replicated: &ReplicatedState,
     store: &BlobStore,
     project: &ProjectName,
@@ -20,6 +20,6 @@ pub(crate) fn check_stored(
     replicated
         .local_view()
         .state
-        .check_stored(project, stored_size)
+        .check_storage_quota(project, stored_size)
         .map_err(|refusal| refused(&refusal))
 }

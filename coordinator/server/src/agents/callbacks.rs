@@ -24,7 +24,7 @@ pub(crate) struct PendingCallbacks<T> {
 /// An open ticket. Dropping it tells the agent to stop sending.
 #[derive(Debug)]
 pub(crate) struct PendingCallback<'a, T> {
-    pub(crate) name: String,
+    pub(crate) id: String,
     pub(crate) parts: mpsc::Receiver<T>,
     tickets: &'a PendingCallbacks<T>,
 }
@@ -44,12 +44,12 @@ impl<T> PendingCallbacks<T> {
         // to it.
         let name = format!("{number}-{}", ulid::Ulid::generate());
         self.with_senders(|senders| drop(senders.insert(name.clone(), Some(sender))));
-        PendingCallback { name, parts, tickets: self }
+        PendingCallback { id: name, parts, tickets: self }
     }
 
     /// Opens a ticket and sends `request` with it to the node's agent. Returns `None` if the agent
     /// is not connected.
-    pub(crate) async fn ask(
+    pub(crate) async fn send_request(
         &self,
         live: &LeaderSoftState,
         node: &NodeName,
@@ -57,8 +57,8 @@ impl<T> PendingCallbacks<T> {
     ) -> Option<PendingCallback<'_, T>> {
         let session = live.wait_for_session(node).await?;
         let ticket = self.open();
-        let message = ToAgent { message: Some(request(ticket.name.clone())) };
-        session.send.send(Box::new(message)).await.ok()?;
+        let message = ToAgent { message: Some(request(ticket.id.clone())) };
+        session.sender.send(Box::new(message)).await.ok()?;
         Some(ticket)
     }
 
@@ -93,12 +93,12 @@ impl<T> PendingCallbacks<T> {
 impl<T> PendingCallback<'_, T> {
     /// Returns whether an agent has claimed this ticket.
     pub(crate) fn is_claimed(&self) -> bool {
-        self.tickets.with_senders(|senders| senders.get(&self.name).is_some_and(Option::is_none))
+        self.tickets.with_senders(|senders| senders.get(&self.id).is_some_and(Option::is_none))
     }
 }
 
 impl<T> Drop for PendingCallback<'_, T> {
     fn drop(&mut self) {
-        self.tickets.finish(&self.name);
+        self.tickets.finish(&self.id);
     }
 }

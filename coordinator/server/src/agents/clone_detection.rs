@@ -45,7 +45,7 @@ pub(super) struct CloneDetector {
 
 impl CloneDetector {
     /// Returns whether a process other than `nonce` is currently accepted as `node`.
-    pub(super) fn is_other(&self, node: &NodeName, nonce: u64) -> bool {
+    pub(super) fn has_other_process(&self, node: &NodeName, nonce: u64) -> bool {
         self.accepted_nonces.get(node).is_some_and(|accepted_nonce| *accepted_nonce != nonce)
     }
 
@@ -56,7 +56,7 @@ impl CloneDetector {
 
     /// Records that `process` opened a session at `now_ms` (monotonic clock). If two processes have
     /// alternated three times within a minute, returns them in a stable order and resets the count.
-    pub(super) fn note(
+    pub(super) fn record_session(
         &mut self,
         node: &NodeName,
         now_ms: u64,
@@ -132,7 +132,7 @@ mod tests {
         let node: NodeName = "gpu-7".parse().expect("a name");
         let mut clones = CloneDetector::default();
         let note = |(at, nonce): (usize, &u64)| {
-            clones.note(&node, at as u64 * apart_ms, process(*nonce)).is_some()
+            clones.record_session(&node, at as u64 * apart_ms, process(*nonce)).is_some()
         };
         nonces.iter().enumerate().map(note).collect()
     }
@@ -169,7 +169,7 @@ mod tests {
         let mut found = Vec::new();
         for (at_ms, nonce) in [(0, 7), (1, 3), (2, 7), (3, 3)] {
             for (node, nonce) in [(&names[0], nonce), (&names[1], 10 - nonce)] {
-                found.extend(clones.note(node, at_ms, process(nonce)));
+                found.extend(clones.record_session(node, at_ms, process(nonce)));
             }
         }
         assert_eq!(found, [(process(3), process(7)), (process(3), process(7))]);

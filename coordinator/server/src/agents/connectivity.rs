@@ -48,13 +48,13 @@ struct ConnectivityState {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct NodeBandwidth {
     /// Bytes per second in the latest probes; 0 if unknown.
-    pub(crate) last: u64,
+    pub(crate) latest: u64,
     /// The highest value measured so far.
     best: u64,
 }
 
 impl ConnectivityMonitor {
-    pub(crate) fn speed(&self, node: &NodeName) -> NodeBandwidth {
+    pub(crate) fn bandwidth(&self, node: &NodeName) -> NodeBandwidth {
         self.with_state(|probes| probes.bandwidths.get(node).copied().unwrap_or_default())
     }
 
@@ -65,7 +65,7 @@ impl ConnectivityMonitor {
 
 impl ConnectivityState {
     fn record_probe(&mut self, path: &NetworkPath, report: Option<WayReport>) {
-        let result = PathProbeResult::after(self.results.remove(path), report, Instant::now());
+        let result = PathProbeResult::updated(self.results.remove(path), report, Instant::now());
         self.results.insert(path.clone(), result);
 
         self.bandwidths.clear();
@@ -74,8 +74,8 @@ impl ConnectivityState {
                 // Take the maximum: a slow path may be the other end's fault, in which case this
                 // node's other paths are faster.
                 let bandwidth = self.bandwidths.entry(node.clone()).or_default();
-                bandwidth.last = bandwidth.last.max(result.speed);
-                bandwidth.best = bandwidth.best.max(result.best);
+                bandwidth.latest = bandwidth.latest.max(result.bandwidth);
+                bandwidth.best = bandwidth.best.max(result.best_bandwidth);
             }
         }
     }
@@ -83,8 +83,8 @@ impl ConnectivityState {
 
 impl NodeBandwidth {
     /// Returns a warning for the operator, or `None` if the bandwidth is normal or unknown.
-    pub(crate) fn complaint(self) -> Option<String> {
-        let Self { last, best } = self;
+    pub(crate) fn warning(self) -> Option<String> {
+        let Self { latest: last, best } = self;
         let has_fallen = last < MEASURABLE_BANDWIDTH_MAX.min(best / DROP_FACTOR);
         let is_slow = last < BANDWIDTH_MIN || has_fallen;
 
@@ -119,12 +119,13 @@ async fn probe_next_path(ctx: &ConnectivityContext) -> Duration {
         return POLL_INTERVAL;
     }
 
-    let can_probe =
-        |node: &NodeName| ctx.live.session(node).map(|session| session.capabilities.meet);
-    let paths = planner::ways(&view.state);
+    let can_probe = |node: &NodeName| {
+        ctx.soft_state.session(node).map(|session| session.capabilities.probes_peers)
+    };
+    let paths = planner::paths_to_probe(&view.state);
     let due_probe = ctx.connectivity.with_state(|probes| {
         probes.results.retain(|path, _| paths.contains(path));
-        planner::due(&view.state, &paths, &probes.results, can_probe, Instant::now())
+        planner::next_due_probe(&view.state, &paths, &probes.results, can_probe, Instant::now())
     });
     if let Some((path, bytes)) = &due_probe {
         let report = probe_path(ctx, &path.from, &path.to, &path.address, *bytes).await;
@@ -147,13 +148,13 @@ async fn probe_next_path(ctx: &ConnectivityContext) -> Duration {
 }
 
 /// Returns whether two consecutive probes show that `from` cannot reach `to` at `address`.
-pub(super) async fn is_cut(
+pub(super) async fn is_path_blocked(
     ctx: &ConnectivityContext,
     from: &NodeName,
     to: &NodeName,
     address: &str,
 ) -> bool {
-    for _ in 0..planner::SURE {
+    for _ in 0..planner::FAILURES_TO_BLOCK {
         if probe_path(ctx, from, to, address, 0).await.is_none_or(|report| report.failed.is_empty())
         {
             return false;
@@ -188,7 +189,7 @@ async fn request_check(
     check: WayCheck,
 ) -> Option<WayReport> {
     let request = |ticket| to_agent::Message::Check(CheckRequest { ticket, way: Some(check) });
-    let mut ticket = ctx.checkups.ask(&ctx.live, node, request).await?;
+    let mut ticket = ctx.check_reports.send_request(&ctx.soft_state, node, request).await?;
     ticket.parts.recv().await?.way
 }
 
@@ -198,7 +199,7 @@ mod tests {
 
     #[test]
     fn slow_or_degraded_node_bandwidth_is_reported() {
-        let of = |last, best| NodeBandwidth { last, best }.complaint().unwrap_or_default();
+        let of = |last, best| NodeBandwidth { latest: last, best }.warning().unwrap_or_default();
         assert_eq!(of(0, 0), "");
         assert_eq!(of(118_000_000, 119_000_000), "");
         assert_eq!(of(11_000_000, 11_900_000), "bandwidth to other nodes is only 11 MB/s");

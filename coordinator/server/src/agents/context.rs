@@ -23,15 +23,15 @@ use crate::metrics::counters::EventCounters;
 #[derive(Debug, Clone)]
 pub(crate) struct ReportContext {
     pub(crate) replicated: ReplicatedState,
-    pub(crate) live: Arc<LeaderSoftState>,
+    pub(crate) soft_state: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
     /// Event counts since startup.
     pub(crate) counters: Arc<EventCounters>,
 }
 
 impl LeaderContext for ReportContext {
-    fn live(&self) -> &LeaderSoftState {
-        &self.live
+    fn soft_state(&self) -> &LeaderSoftState {
+        &self.soft_state
     }
 
     fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError> {
@@ -51,10 +51,10 @@ impl LeaderContext for ReportContext {
 #[derive(Debug, Clone)]
 pub(crate) struct InputLookupContext {
     pub(crate) replicated: ReplicatedState,
-    pub(crate) live: Arc<LeaderSoftState>,
+    pub(crate) soft_state: Arc<LeaderSoftState>,
     /// Lookups of mount fingerprints and image digests.
-    pub(crate) surveys: Arc<FingerprintLookups>,
-    pub(crate) group: Arc<ClusterIdentity>,
+    pub(crate) fingerprint_lookups: Arc<FingerprintLookups>,
+    pub(crate) identity: Arc<ClusterIdentity>,
     /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,
 }
@@ -63,9 +63,9 @@ pub(crate) struct InputLookupContext {
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectivityContext {
     pub(crate) replicated: ReplicatedState,
-    pub(crate) live: Arc<LeaderSoftState>,
+    pub(crate) soft_state: Arc<LeaderSoftState>,
     /// Requests waiting for an agent's check report.
-    pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
+    pub(crate) check_reports: Arc<PendingCallbacks<CheckReport>>,
     /// Results of connectivity probes between nodes.
     pub(crate) connectivity: Arc<ConnectivityMonitor>,
 }
@@ -74,29 +74,29 @@ pub(crate) struct ConnectivityContext {
 #[derive(Debug, Clone)]
 pub(crate) struct LogReaderContext {
     pub(crate) replicated: ReplicatedState,
-    pub(crate) live: Arc<LeaderSoftState>,
+    pub(crate) soft_state: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
     /// Readers waiting for a log tail from an agent.
-    pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
+    pub(crate) log_tails: Arc<PendingCallbacks<LogPart>>,
 }
 
 /// The handles that agent enrolment and sessions use.
 #[derive(Debug, Clone)]
 pub(crate) struct SessionContext {
     pub(crate) replicated: ReplicatedState,
-    pub(crate) live: Arc<LeaderSoftState>,
+    pub(crate) soft_state: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
     /// Readers waiting for a log tail from an agent.
-    pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
+    pub(crate) log_tails: Arc<PendingCallbacks<LogPart>>,
     /// Requests waiting for an agent's check report.
-    pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
+    pub(crate) check_reports: Arc<PendingCallbacks<CheckReport>>,
     /// Requests waiting for an agent's cache report.
-    pub(crate) caches: Arc<PendingCallbacks<CacheReport>>,
+    pub(crate) cache_reports: Arc<PendingCallbacks<CacheReport>>,
     /// Clients waiting for an agent to open an exec tunnel into a worker.
     pub(crate) exec_tunnels: Arc<PendingCallbacks<AgentStream>>,
     /// Lookups of mount fingerprints and image digests.
-    pub(crate) surveys: Arc<FingerprintLookups>,
-    pub(crate) group: Arc<ClusterIdentity>,
+    pub(crate) fingerprint_lookups: Arc<FingerprintLookups>,
+    pub(crate) identity: Arc<ClusterIdentity>,
     /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,
     /// Rate limiter for invalid tokens.
@@ -110,7 +110,7 @@ impl SessionContext {
     pub(crate) fn report_context(&self) -> ReportContext {
         ReportContext {
             replicated: self.replicated.clone(),
-            live: Arc::clone(&self.live),
+            soft_state: Arc::clone(&self.soft_state),
             store: Arc::clone(&self.store),
             counters: Arc::clone(&self.counters),
         }

@@ -1,6 +1,6 @@
 //! Proposes changes to a node's device list.
 
-use runyard_leader::reports::devices::named;
+use runyard_leader::reports::devices::node_devices;
 use runyard_proto::v1::Device;
 use runyard_state::entity::NodeDevice;
 use runyard_state::{Command, SetDevices};
@@ -11,7 +11,7 @@ use super::context::ReportContext;
 use crate::grpc_status;
 
 /// Proposes the reported device list if it differs from the stored one.
-pub(super) async fn note(
+pub(super) async fn propose_if_changed(
     ctx: &ReportContext,
     name: &NodeName,
     devices: &[Device],
@@ -23,7 +23,7 @@ pub(super) async fn note(
     }
     let Some(node) = state.nodes.get(name) else { return Ok(()) };
 
-    let devices = named(state, devices);
+    let devices = node_devices(state, devices);
     if is_same(&node.devices, &node.apply_device_limit(devices.clone())) {
         return Ok(());
     }

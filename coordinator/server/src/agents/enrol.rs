@@ -48,11 +48,11 @@ impl EnrolService {
     ) -> Result<Response<JoinResponse>, Status> {
         if !token.revoked
             && token.used_by == Some(JoinedMember::Node(node.clone()))
-            && let Ok(response) = certificate(&self.ctx, node, csr_der)
+            && let Ok(response) = reissue_certificate(&self.ctx, node, csr_der)
         {
             return Ok(Response::new(response));
         }
-        Err(self.verifier.alarm(token, requester))
+        Err(self.verifier.reject_with_alarm(token, requester))
     }
 }
 
@@ -61,13 +61,13 @@ impl Enrol for EnrolService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let node = NodeName::new(&request.get_ref().node)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let requester = JoinRequester::of(&request, Some(node.clone()));
-        let client_ip = admission::address(request.extensions());
+        let requester = JoinRequester::from_request(&request, Some(node.clone()));
+        let client_ip = admission::client_ip(request.extensions());
         let request = request.into_inner();
-        let presented = PresentedToken::read(&request.token_id, &request.token_secret, client_ip)?;
+        let presented = PresentedToken::parse(&request.token_id, &request.token_secret, client_ip)?;
 
         // This RPC is open to anyone, so check the token before signing or proposing anything.
-        if let Some(token) = self.verifier.look(&presented)? {
+        if let Some(token) = self.verifier.find_spent(&presented)? {
             return self.join_with_spent_token(&token, requester, node, &request.csr_der);
         }
 
@@ -81,7 +81,7 @@ impl Enrol for EnrolService {
         };
         if let Err(error) = self.ctx.replicated.propose(Command::JoinNode(command)).await {
             // Two requests may race with the same token.
-            return match self.verifier.look(&presented)? {
+            return match self.verifier.find_spent(&presented)? {
                 Some(token) => {
                     self.join_with_spent_token(&token, requester, node, &request.csr_der)
                 }
@@ -96,7 +96,7 @@ impl Enrol for EnrolService {
 
 /// Issues a new certificate for an enrolled node. The key must match the key with which the node
 /// joined.
-pub(super) fn certificate(
+pub(super) fn reissue_certificate(
     ctx: &SessionContext,
     node: NodeName,
     csr_der: &[u8],
@@ -111,7 +111,7 @@ pub(super) fn certificate(
 }
 
 fn sign(ctx: &SessionContext, csr_der: &[u8], node: &NodeName) -> Result<AgentCertificate, Status> {
-    let authorities = ctx.group.authorities();
+    let authorities = ctx.identity.authorities();
     let signed = authorities.newest().sign_agent(csr_der, node, SystemTime::now());
     signed.map_err(|error| {
         Status::invalid_argument(format!("the certificate signing request was rejected: {error}"))
@@ -119,14 +119,14 @@ fn sign(ctx: &SessionContext, csr_der: &[u8], node: &NodeName) -> Result<AgentCe
 }
 
 fn join_response(ctx: &SessionContext, node: &NodeName, certificate: Vec<u8>) -> JoinResponse {
-    let authorities = ctx.group.authorities();
+    let authorities = ctx.identity.authorities();
     JoinResponse {
         certificate_der: certificate.into(),
-        ca_der: authorities.shown.certificate().to_vec().into(),
+        ca_der: authorities.current.certificate().to_vec().into(),
         authorities_der: authorities.certificates().iter().map(|ca| ca.to_vec().into()).collect(),
         node: node.to_string(),
-        group: ctx.group.id.clone(),
-        generation: ctx.group.generation,
-        addresses: ctx.group.cluster_addresses(&ctx.replicated.local_view().state),
+        group: ctx.identity.id.clone(),
+        generation: ctx.identity.generation,
+        addresses: ctx.identity.cluster_addresses(&ctx.replicated.local_view().state),
     }
 }

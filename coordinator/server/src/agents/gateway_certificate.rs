@@ -24,17 +24,17 @@ pub(super) async fn issue(
 ) -> Result<CertifyGatewayResponse, Status> {
     let host = request.host.as_str();
     let now = SystemTime::now();
-    let authorities = ctx.group.authorities();
+    let authorities = ctx.identity.authorities();
     // Signing comes first because it validates the name.
-    let signed = authorities.shown.sign_gateway(&request.csr_der, host, now);
+    let signed = authorities.current.sign_gateway(&request.csr_der, host, now);
     let chain_pem = signed.map_err(|error| Status::invalid_argument(error.to_string()))?;
 
     let refuse = |reason: &str| Err(Status::permission_denied(format!("`{host}` {reason}")));
-    let coordinators = ctx.group.cluster_addresses(&ctx.replicated.local_view().state);
+    let coordinators = ctx.identity.cluster_addresses(&ctx.replicated.local_view().state);
     if names_coordinator(host, &coordinators) || is_address_of(host, &coordinators).await {
         return refuse("is a coordinator's host");
     }
-    if !authorities.shown.permits(host, now) {
+    if !authorities.current.permits(host, now) {
         return refuse("is forbidden by the name constraints of the cluster's CA");
     }
 

@@ -53,14 +53,14 @@ async fn watch(ctx: &ConnectivityContext) {
         let view = ctx.replicated.local_view();
         for key in view.state.unsettled.iter() {
             if in_diagnosis.len() < DIAGNOSES_MAX
-                && let Some(workers) = hangs::stalled_workers(&ctx.live, &view.state, key)
+                && let Some(workers) = hangs::stalled_workers(&ctx.soft_state, &view.state, key)
                 && in_diagnosis.insert(key.clone())
             {
                 diagnoses.push(diagnose(ctx, key.clone(), workers));
             }
         }
 
-        for command in hangs::clear_resumed(&ctx.live, &view.state) {
+        for command in hangs::clear_resumed(&ctx.soft_state, &view.state) {
             propose(ctx, command).await;
         }
     }
@@ -79,7 +79,7 @@ async fn diagnose(
     // An agent that does not answer may also be unable to report its worker's progress.
     let command = stacks.into_iter().collect::<Option<_>>().and_then(|workers| {
         let evidence = HangEvidence { workers, cut_links };
-        hangs::conclude(&ctx.live, &ctx.replicated.local_view().state, &key, &evidence)
+        hangs::conclude(&ctx.soft_state, &ctx.replicated.local_view().state, &key, &evidence)
     });
     if let Some(command) = command {
         propose(ctx, command).await;
@@ -95,7 +95,9 @@ async fn request_stacks(
     let project = worker.attempt.task.project.to_string();
     let worker = worker.to_string();
     let request = |ticket| to_agent::Message::Stacks(StacksRequest { ticket, project, worker });
-    let response = async { ctx.checkups.ask(&ctx.live, &node, request).await?.parts.recv().await };
+    let response = async {
+        ctx.check_reports.send_request(&ctx.soft_state, &node, request).await?.parts.recv().await
+    };
     let stacks = timeout(STACKS_TIMEOUT, response).await.ok()??.stacks?;
     Some((node, stacks))
 }
@@ -113,7 +115,7 @@ async fn find_cut_links(
         let Some(target) = view.state.nodes.get(&to) else { continue };
         let address = target.address_in_network(network).to_owned();
         probes.push(async move {
-            connectivity::is_cut(ctx, &from, &to, &address).await.then_some((from, to))
+            connectivity::is_path_blocked(ctx, &from, &to, &address).await.then_some((from, to))
         });
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use runyard_leader::reports::ingest::{
-    IngestedReports, ingest_reports, record_revision_reports, releases,
+    IngestedReports, ingest_reports, record_revision_reports, release_gang_workers,
 };
 use runyard_leader::reports::{convert, orphans};
 use runyard_leader::scheduling::drain;
@@ -76,7 +76,7 @@ pub(crate) async fn ingest(
 ) -> Option<Report> {
     let devices = std::mem::take(&mut report.devices);
     if let Some(gateway) = report.gateway.take() {
-        ctx.live.set_replicas_in_use(node, gateway.replicas_in_use);
+        ctx.soft_state.set_replicas_in_use(node, gateway.replicas_in_use);
     }
 
     // Device readings arrive from every node each second and need not wake the reconcilers, which
@@ -89,7 +89,7 @@ pub(crate) async fn ingest(
     }
 
     if should_notify {
-        ctx.live.notify();
+        ctx.soft_state.notify();
     }
     uncommitted
 }
@@ -103,16 +103,16 @@ async fn ingest_host_health(
 ) -> Option<Report> {
     let mut uncommitted = Report::default();
     if !devices.is_empty() {
-        if let Err(error) = devices::note(ctx, node, &devices).await {
+        if let Err(error) = devices::propose_if_changed(ctx, node, &devices).await {
             tracing::warn!(%node, %error, "failed to record device health; will retry");
             uncommitted.devices.clone_from(&devices);
         }
-        ctx.live.set_devices(node, devices);
+        ctx.soft_state.set_devices(node, devices);
     }
 
     if let Some(health) = health {
-        ctx.live.set_health(node, health.clone());
-        if let Err(error) = propose_health(ctx, node, convert::trouble(health)).await {
+        ctx.soft_state.set_health(node, health.clone());
+        if let Err(error) = propose_health(ctx, node, convert::unhealthy_reason(health)).await {
             tracing::warn!(%node, %error, "failed to record host health; will retry");
             uncommitted.health = Some(health.clone());
         }
@@ -123,7 +123,7 @@ async fn ingest_host_health(
 
 /// Applies the parts of a report that concern the node's workers and revisions.
 async fn ingest_work(ctx: &ReportContext, node: &NodeName, report: Report) -> Result<(), Status> {
-    record_revision_reports(&ctx.live, node, report.revisions);
+    record_revision_reports(&ctx.soft_state, node, report.revisions);
     ingest_workers(ctx, node, report.workers).await?;
 
     // Evict after applying the worker reports, so that workers that already ended do not count as
@@ -132,7 +132,12 @@ async fn ingest_work(ctx: &ReportContext, node: &NodeName, report: Report) -> Re
         evict_all(ctx, node).await?;
     }
 
-    orphans::note(&ctx.live, &ctx.replicated.local_view().state, node, &report.orphans);
+    orphans::note_orphans(
+        &ctx.soft_state,
+        &ctx.replicated.local_view().state,
+        node,
+        &report.orphans,
+    );
     super::orphans::propose_orphan_changes(ctx, node).await
 }
 
@@ -170,7 +175,7 @@ pub(super) async fn ingest_hello(
     node: &NodeName,
     reports: Vec<WorkerReport>,
 ) -> Result<(), Status> {
-    ctx.live.clear_orphans(node);
+    ctx.soft_state.clear_orphans(node);
     ingest_workers(ctx, node, reports).await?;
     super::orphans::propose_orphan_changes(ctx, node).await
 }
@@ -197,9 +202,10 @@ pub(crate) async fn ingest_workers(
         }
     }
 
-    stage_cache::remember(&ctx.replicated, &ctx.store, &reusable).await;
+    stage_cache::store_results(&ctx.replicated, &ctx.store, &reusable).await;
     for attempt in finished {
-        let commands = releases(&ctx.live, &ctx.replicated.local_view().state, &attempt);
+        let commands =
+            release_gang_workers(&ctx.soft_state, &ctx.replicated.local_view().state, &attempt);
         if !commands.is_empty() {
             ctx.replicated.propose_all(commands).await.map_err(grpc_status::status)?;
         }
@@ -297,8 +303,11 @@ mod tests {
                 TestServer::start_with_state(env.state, tempfile::tempdir().expect("a folder"))
                     .await;
             let root = store_tree(&stage.ctx);
-            let (place, _) =
-                stage.ctx.store.place(&worker.attempt.task.project, &root).expect("it is there");
+            let (place, _) = stage
+                .ctx
+                .store
+                .locate_chunk_file(&worker.attempt.task.project, &root)
+                .expect("it is there");
             let aside = place.with_extension("elsewhere");
             fs_err::rename(&place, &aside).expect("renamed");
             // A symlink loop makes opening fail without implying that the file is missing or
@@ -376,7 +385,7 @@ mod tests {
             attempt: cancelled.worker.attempt.clone(),
             cause: Cause::Cancelled,
             reason: "enough".into(),
-            give_back: false,
+            requeue: false,
         };
         let replicated = &cancelled.stage.ctx.replicated;
         replicated.propose(Command::StopAttempt(stop)).await.expect("it is asked to");
@@ -411,7 +420,7 @@ mod tests {
             let kept = attempt(&first.attempt).progress.as_ref().map(|one| one.saved.len());
             assert_eq!(kept, Some(usize::from(is_stored)));
             let stop = attempt(&second.attempt).stop.as_ref().expect("it can't begin");
-            assert_eq!(stop.given_back, !is_stored, "{}", stop.reason);
+            assert_eq!(stop.is_requeued, !is_stored, "{}", stop.reason);
         }
     }
 
@@ -444,7 +453,7 @@ mod tests {
         let report =
             Report { workers: vec![worker], health: Some(health.clone()), ..Report::default() };
         let refused = ingest(&ctx.report_context(), &node, report).await;
-        assert_eq!(ctx.live.orphans(&node).len(), 1, "the worker was not heard");
+        assert_eq!(ctx.soft_state.orphans(&node).len(), 1, "the worker was not heard");
         assert_eq!(refused, Some(Report { health: Some(health), ..Report::default() }));
     }
 }

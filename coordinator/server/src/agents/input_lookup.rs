@@ -124,7 +124,7 @@ impl LookupQuery {
 impl FingerprintLookups {
     /// Returns the state of the lookup of `subject` for `stage`. The first call starts the lookup,
     /// on nodes that could satisfy `demand`.
-    pub(crate) fn look(
+    pub(crate) fn get_or_start(
         &self,
         stage: &StageRef,
         subject: &FingerprintSubject,
@@ -170,7 +170,7 @@ impl FingerprintLookups {
 
     /// Groups unassigned lookups into new rounds. Lookups that match a query in `underway` wait for
     /// the next round, because a round in progress may have missed a change.
-    fn take_up(&self, underway: &[LookupQuery]) -> Vec<LookupRound> {
+    fn start_rounds(&self, underway: &[LookupQuery]) -> Vec<LookupRound> {
         let mut rounds: Vec<LookupRound> = Vec::new();
         self.with_lookups(|lookups| {
             for ((stage, subject), lookup) in
@@ -199,7 +199,7 @@ impl FingerprintLookups {
     }
 
     /// Stores a lookup's result, unless the lookup was dropped in the meantime.
-    fn answer(
+    fn store_result(
         &self,
         key: &(StageRef, FingerprintSubject),
         abandoned: &CancellationToken,
@@ -243,11 +243,11 @@ pub(crate) async fn run(ctx: InputLookupContext, stop: CancellationToken) {
         tokio::select! {
             // Cancel-safe: `Notify` stores its permit, and the set keeps unfinished futures.
             () = stop.cancelled() => return,
-            () = ctx.surveys.lookup_added.notified() => {}
+            () = ctx.fingerprint_lookups.lookup_added.notified() => {}
             Some(finished_query) = rounds.next() => underway.retain(|query| *query != finished_query),
         }
 
-        for round in ctx.surveys.take_up(&underway) {
+        for round in ctx.fingerprint_lookups.start_rounds(&underway) {
             underway.push(round.query.clone());
             rounds.push(run_round(&ctx, round));
         }
@@ -275,9 +275,13 @@ async fn run_round(
         }
     };
     for (stage, abandoned) in stages {
-        ctx.surveys.answer(&(stage, query.subject.clone()), &abandoned, status.clone());
+        ctx.fingerprint_lookups.store_result(
+            &(stage, query.subject.clone()),
+            &abandoned,
+            status.clone(),
+        );
     }
 
-    ctx.live.notify();
+    ctx.soft_state.notify();
     query
 }

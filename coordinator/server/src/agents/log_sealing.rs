@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use runyard_blobs::segment::{SegmentManifest, SegmentRef};
-use runyard_leader::logs::sealed;
+use runyard_leader::logs::check_seal_request;
 use runyard_leader::reports::convert;
 use runyard_proto::agent::{Channel, SealRequest, SealResponse};
 use runyard_state::{Command, CommandReply, SealChannel, SealSegment};
@@ -29,11 +29,11 @@ pub(super) async fn seal(
 
     let _guard = ctx.store.guard();
     let view = ctx.replicated.local_view();
-    let sealed = match sealed(&view.state, &node, &worker, channel, &request)? {
+    let sealed = match check_seal_request(&view.state, &node, &worker, channel, &request)? {
         ControlFlow::Continue(sealed) => sealed.clone(),
         ControlFlow::Break(sealed_to) => return Ok(SealResponse { sealed_to }),
     };
-    let chains_manifests = view.state.chains_lists();
+    let chains_manifests = view.state.supports_manifest_chains();
     // Release the view first: I/O on the blob directory can block indefinitely.
     drop(view);
 
@@ -93,7 +93,9 @@ pub(super) async fn seal(
     };
     let reply = ctx.replicated.propose(Command::Seal(command)).await.map_err(status)?;
     if channel == SealChannel::Log {
-        ctx.counters.timings.sealed(request.to.saturating_sub(request.from), request.cut_bytes);
+        ctx.counters
+            .latency
+            .record_log_segment(request.to.saturating_sub(request.from), request.cut_bytes);
     }
 
     match reply {
@@ -111,7 +113,7 @@ mod tests {
     use runyard_types::WorkerKey;
 
     use super::*;
-    use crate::agents::logs::reader::{LogPlan, follow};
+    use crate::agents::logs::reader::{LogReadPlan, follow};
     use crate::testing::TestServer;
 
     /// More segments than fit in one segment list.
@@ -165,7 +167,7 @@ mod tests {
         assert!(newest.before.is_some(), "one list has all {} segments", newest.segments.len());
         for first in [0, 30, LINES - 2] {
             let from = first * LINE_BYTES;
-            let plan = LogPlan { worker: worker.clone(), from, since_ms: 0, follow: false };
+            let plan = LogReadPlan { worker: worker.clone(), from, since_ms: 0, follow: false };
             let (send, mut receive) = tokio::sync::mpsc::channel(2 * LINES as usize);
             assert!(follow(&ctx.log_reader_context(), &plan, &send).await.expect("it reads"));
             drop(send);

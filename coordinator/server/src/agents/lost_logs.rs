@@ -48,7 +48,7 @@ pub(crate) async fn seal_logs_of_removed_nodes(ctx: &ReportContext, state: &Stat
 
 /// Seals the log of each worker in `lost_workers` once its attempt has a result. Stops when the session
 /// ends.
-pub(super) async fn settle(
+pub(super) async fn seal_lost_logs(
     ctx: ReportContext,
     node: NodeName,
     mut lost_workers: BTreeSet<WorkerKey>,
@@ -65,7 +65,7 @@ pub(super) async fn settle(
     while !lost_workers.is_empty() {
         changes.mark_unchanged();
         let view = ctx.replicated.local_view();
-        if ctx.live.session(&node).is_none_or(|newest| newest.id != session) {
+        if ctx.soft_state.session(&node).is_none_or(|newest| newest.id != session) {
             return;
         }
 
@@ -163,7 +163,10 @@ fn reported_end(ctx: &ReportContext, key: &WorkerKey, attempt: &Attempt) -> Opti
     {
         return Some(exit.log_end);
     }
-    ctx.live.worker(key).filter(|report| report.exit.is_some()).map(|report| report.log_end)
+    ctx.soft_state
+        .worker_report(key)
+        .filter(|report| report.exit.is_some())
+        .map(|report| report.log_end)
 }
 
 /// Returns the record that replaces the lost part: a cut of its length if that is known, otherwise

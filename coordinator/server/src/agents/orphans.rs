@@ -12,7 +12,8 @@ pub(super) async fn propose_orphan_changes(
     ctx: &ReportContext,
     node: &NodeName,
 ) -> Result<(), Status> {
-    if let Some(command) = orphans_update(&ctx.live, &ctx.replicated.local_view().state, node) {
+    if let Some(command) = orphans_update(&ctx.soft_state, &ctx.replicated.local_view().state, node)
+    {
         ctx.replicated.propose(command).await.map_err(status)?;
     }
     Ok(())
@@ -48,7 +49,7 @@ mod tests {
         stage.propose(Command::ResolveTasks(ResolveTasks { items })).await;
         let [n1, n2] = ["n1", "n2"].map(|name| name.parse::<NodeName>().expect("a name"));
         let workers = vec![WorkerPlacement { node: n1, devices: Vec::new() }];
-        stage.propose(Command::Place(vec![Placement { task, workers, after: None }])).await;
+        stage.propose(Command::Place(vec![Placement { task, workers, predecessor: None }])).await;
 
         // Before the restore, the cluster had placed the same attempt on `n2`.
         let key = "one-1/a.1:0".to_owned();

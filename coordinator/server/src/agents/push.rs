@@ -15,17 +15,18 @@ use super::context::SessionContext;
 pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, sender: SessionSender) {
     let mut changes = ctx.replicated.watch();
     let mut push_state = PushState::default();
-    let session = ctx.live.session(&node).filter(|session| session.send.same_channel(&sender));
+    let session =
+        ctx.soft_state.session(&node).filter(|session| session.sender.same_channel(&sender));
     let capabilities = session.map(|session| session.capabilities).unwrap_or_default();
 
     loop {
         let Ok(permit) = sender.reserve().await else { return };
         changes.mark_unchanged();
-        let now_ms = ctx.live.age_ms();
-        if let Some(mut desired_set) = push_state.next(
-            &ctx.live,
+        let now_ms = ctx.soft_state.age_ms();
+        if let Some(mut desired_set) = push_state.next_update(
+            &ctx.soft_state,
             &ctx.replicated.local_view(),
-            ctx.group.generation,
+            ctx.identity.generation,
             &node,
             now_ms,
         ) {
@@ -36,7 +37,7 @@ pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, sender: Se
         }
 
         let delay = push_state
-            .held_ms
+            .recheck_at_ms
             .map(|until_ms| Duration::from_millis(until_ms.saturating_sub(now_ms)));
         tokio::select! {
             // Cancel-safe: no branch consumes data.

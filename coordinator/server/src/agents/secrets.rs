@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use runyard_leader::reports::convert;
-use runyard_leader::secrets::delivery::secrets_for;
+use runyard_leader::secrets::delivery::secrets_for_worker;
 use runyard_proto::agent::{SecretsRequest, SecretsResponse};
 use runyard_support::{error_chain, wall_ms};
 use runyard_types::NodeName;
@@ -14,7 +14,7 @@ use crate::audit::AuditRecord;
 use crate::grpc_status::status;
 
 /// Returns the secrets that the worker's stage declares, and records the access in the audit log.
-pub(super) async fn give(
+pub(super) async fn deliver(
     ctx: &SessionContext,
     node: NodeName,
     address: Option<IpAddr>,
@@ -24,10 +24,10 @@ pub(super) async fn give(
     // A deposed leader may not know which node owns the attempt now, so use a linearizable read.
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let key = || {
-        let key = ctx.group.encryption_key_for_state(&view.state);
+        let key = ctx.identity.encryption_key_for_state(&view.state);
         key.map_err(|error| Status::internal(error_chain(&error)))
     };
-    let delivery = secrets_for(&view.state, &node, &worker, key);
+    let delivery = secrets_for_worker(&view.state, &node, &worker, key);
 
     let (result, message) = match &delivery {
         Ok(secrets) => {
@@ -38,7 +38,7 @@ pub(super) async fn give(
         Err(status) if status.code() == tonic::Code::PermissionDenied => return Err(status.clone()),
         Err(status) => ("failed", status.message().to_owned()),
     };
-    ctx.audit.note(AuditRecord {
+    ctx.audit.record(AuditRecord {
         at_ms: wall_ms(),
         user: format!("node {node}"),
         address: address.map(|ip| ip.to_canonical().to_string()).unwrap_or_default(),

@@ -9,7 +9,7 @@ use prost::Message as _;
 use runyard_leader::logs;
 use runyard_leader::node_timeouts::HEARTBEAT_MS;
 use runyard_leader::reports::convert;
-use runyard_leader::session::admit;
+use runyard_leader::session::check_may_open_session;
 use runyard_leader::soft_state::{AgentCapabilities, SessionHandle, SessionSender};
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::agent_server::Agent;
@@ -77,8 +77,8 @@ impl AgentService {
     /// the key that it joined with.
     fn authenticate_node<T>(&self, request: &Request<T>) -> Result<NodeName, Status> {
         let node = self.identify_node(request)?;
-        let info = ConnectInfo::of(request);
-        match info.filter(|info| !info.is_over(wall_ms())) {
+        let info = ConnectInfo::from_request(request);
+        match info.filter(|info| !info.is_certificate_expired(wall_ms())) {
             Some(ConnectInfo { identity: ClientIdentity::Agent { .. }, .. }) => Ok(node),
             _ => Err(authentication::certificate_expired_error(&node)),
         }
@@ -87,7 +87,7 @@ impl AgentService {
     /// Identifies the calling node by its key, even if its certificate has expired. An expired
     /// certificate permits only renewal.
     fn identify_node<T>(&self, request: &Request<T>) -> Result<NodeName, Status> {
-        let identity = ConnectInfo::of(request).map(|info| &info.identity);
+        let identity = ConnectInfo::from_request(request).map(|info| &info.identity);
         let Some(
             ClientIdentity::Agent { node, fingerprint }
             | ClientIdentity::ExpiredAgent { node, fingerprint },
@@ -124,7 +124,8 @@ impl Agent for AgentService {
         request: Request<Streaming<FromAgent>>,
     ) -> Result<Response<ToAgentStream>, Status> {
         let node = self.authenticate_node(&request)?;
-        let peer_ip = ConnectInfo::of(&request).map(|info| info.peer_addr.ip().to_canonical());
+        let peer_ip =
+            ConnectInfo::from_request(&request).map(|info| info.peer_addr.ip().to_canonical());
         let caller = StreamOwner::connection_owner(request.extensions())
             .ok_or_else(|| authentication::certificate_expired_error(&node))?;
 
@@ -141,11 +142,20 @@ impl Agent for AgentService {
             ));
         }
 
-        admit(&node, &hello, self.ctx.group.generation, self.ctx.replicated.local_view().index)?;
-        let command: NodeHello =
-            convert::hello(&self.ctx.replicated.local_view().state, node.clone(), &hello, peer_ip)?;
+        check_may_open_session(
+            &node,
+            &hello,
+            self.ctx.identity.generation,
+            self.ctx.replicated.local_view().index,
+        )?;
+        let command: NodeHello = convert::node_hello(
+            &self.ctx.replicated.local_view().state,
+            node.clone(),
+            &hello,
+            peer_ip,
+        )?;
         let listed_workers: BTreeSet<WorkerKey> = command.workers.iter().cloned().collect();
-        self.ctx.live.record_hello(&node);
+        self.ctx.soft_state.record_hello(&node);
         self.ctx.replicated.propose(Command::NodeHello(Box::new(command))).await.map_err(status)?;
 
         let address = peer_ip.as_ref().map_or_else(String::new, ToString::to_string);
@@ -157,25 +167,25 @@ impl Agent for AgentService {
 
         let (sender, receiver) = mpsc::channel(32);
         let capabilities = AgentCapabilities {
-            survey: hello.surveys,
-            enter: hello.enters,
+            fingerprints_mounts: hello.surveys,
+            allows_exec: hello.enters,
             upgrade: hello.upgrades,
-            meet: hello.meets,
+            probes_peers: hello.meets,
             cache_scopes: hello.cache_scopes,
             new_pipelines: hello.pipeline_version >= 2,
         };
-        let session = self.ctx.live.open_session(&node, sender.clone(), capabilities);
-        self.ctx.live.set_health(&node, hello.health.unwrap_or_default());
+        let session = self.ctx.soft_state.open_session(&node, sender.clone(), capabilities);
+        self.ctx.soft_state.set_health(&node, hello.health.unwrap_or_default());
         if let StreamOwner::Agent { not_after_ms: Some(until_ms), .. } = &caller {
-            self.ctx.live.record_session_certificate(&node, *until_ms, hello.authorities);
+            self.ctx.soft_state.record_session_certificate(&node, *until_ms, hello.authorities);
         }
 
         if sender
-            .send(Box::new(welcome(&self.ctx.replicated, &self.ctx.group, session)))
+            .send(Box::new(welcome(&self.ctx.replicated, &self.ctx.identity, session)))
             .await
             .is_err()
         {
-            self.ctx.live.close_session(&node, session);
+            self.ctx.soft_state.close_session(&node, session);
             return Err(Status::cancelled("the agent disconnected"));
         }
         tracing::info!(%node, session, version = hello.version, "session opened");
@@ -189,8 +199,13 @@ impl Agent for AgentService {
                 let workers = hello.workers;
                 drop(task::spawn("session-probation", async move {
                     tracing::info!(node = %accepted.node, session, "previous session belonged to another process; waiting before takeover");
-                    if takeover::pass(&service.ctx, &accepted.node, session, &previous_session)
-                        .await
+                    if takeover::wait_out_grace_period(
+                        &service.ctx,
+                        &accepted.node,
+                        session,
+                        &previous_session,
+                    )
+                    .await
                     {
                         service.start_session(accepted, workers).await;
                     }
@@ -210,10 +225,10 @@ impl Agent for AgentService {
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
 
         let confirm_heartbeat =
-            |session| self.ctx.live.record_confirmed_heartbeat(&view.state, &node, session);
+            |session| self.ctx.soft_state.record_confirmed_heartbeat(&view.state, &node, session);
         let is_known = request.session.parse().is_ok_and(confirm_heartbeat);
         if is_known {
-            self.ctx.live.set_clock(&node, request.clock_ahead_ms);
+            self.ctx.soft_state.set_clock(&node, request.clock_ahead_ms);
         }
 
         Ok(Response::new(HeartbeatResponse {
@@ -235,8 +250,8 @@ impl Agent for AgentService {
         request: Request<SecretsRequest>,
     ) -> Result<Response<SecretsResponse>, Status> {
         let node = self.authenticate_node(&request)?;
-        let address = ConnectInfo::of(&request).map(|info| info.peer_addr.ip());
-        secrets::give(&self.ctx, node, address, request.get_ref()).await.map(Response::new)
+        let address = ConnectInfo::from_request(&request).map(|info| info.peer_addr.ip());
+        secrets::deliver(&self.ctx, node, address, request.get_ref()).await.map(Response::new)
     }
 
     async fn tail(
@@ -248,7 +263,7 @@ impl Agent for AgentService {
         // If the tail breaks, the reader reopens it.
         let Some(Ok(first)) = chunks.next().await else { return Ok(Response::new(TailDone {})) };
 
-        if let Some(reader) = self.ctx.tails.claim(&first.ticket) {
+        if let Some(reader) = self.ctx.log_tails.claim(&first.ticket) {
             let mut part = first.part;
             loop {
                 if let Some(part) = part.take()
@@ -275,7 +290,7 @@ impl Agent for AgentService {
         let report = request.into_inner();
         let ticket = report.ticket.clone();
         // If the requester is gone, the report is simply dropped.
-        self.ctx.checkups.deliver(&ticket, report).await;
+        self.ctx.check_reports.deliver(&ticket, report).await;
         Ok(Response::new(CheckDone {}))
     }
 
@@ -292,7 +307,7 @@ impl Agent for AgentService {
         self.authenticate_node(&request)?;
         let report = request.into_inner();
         let ticket = report.ticket.clone();
-        self.ctx.caches.deliver(&ticket, report).await;
+        self.ctx.cache_reports.deliver(&ticket, report).await;
         Ok(Response::new(CacheDone {}))
     }
 
@@ -303,7 +318,7 @@ impl Agent for AgentService {
         self.authenticate_node(&request)?;
         let report = request.into_inner();
         let ticket = report.ticket.clone();
-        let unwanted = !self.ctx.surveys.tickets.deliver(&ticket, report).await;
+        let unwanted = !self.ctx.fingerprint_lookups.tickets.deliver(&ticket, report).await;
         Ok(Response::new(SurveyDone { unwanted }))
     }
 
@@ -330,7 +345,7 @@ impl Agent for AgentService {
         request: Request<Streaming<TrackRequest>>,
     ) -> Result<Response<TrackResponses>, Status> {
         let node = self.authenticate_node(&request)?;
-        let connection = ConnectInfo::of(&request).cloned();
+        let connection = ConnectInfo::from_request(&request).cloned();
         tracking_tunnel::serve(self.mlflow_routes.clone(), node, connection, request.into_inner())
             .await
             .map(Response::new)
@@ -341,7 +356,7 @@ impl Agent for AgentService {
         request: Request<CertifyGatewayRequest>,
     ) -> Result<Response<CertifyGatewayResponse>, Status> {
         let node = self.authenticate_node(&request)?;
-        let caller = ConnectInfo::of(&request).map(|info| info.peer_addr.ip());
+        let caller = ConnectInfo::from_request(&request).map(|info| info.peer_addr.ip());
         let caller =
             caller.ok_or_else(|| Status::internal("the request has no connection info"))?;
         let response = gateway_certificate::issue(&self.ctx, caller, request.get_ref()).await?;
@@ -355,7 +370,7 @@ impl Agent for AgentService {
     ) -> Result<Response<JoinResponse>, Status> {
         let node = self.identify_node(&request)?;
         let csr_der = request.into_inner().csr_der;
-        let response = enrol::certificate(&self.ctx, node.clone(), &csr_der)?;
+        let response = enrol::reissue_certificate(&self.ctx, node.clone(), &csr_der)?;
         tracing::info!(%node, "certificate renewed");
         Ok(Response::new(response))
     }
@@ -396,10 +411,10 @@ impl AgentService {
     fn rival_session(&self, node: &NodeName, nonce: u64) -> Option<SessionHandle> {
         let previous_session = self
             .ctx
-            .live
+            .soft_state
             .session(node)
-            .filter(|session_handle| !session_handle.send.is_closed())?;
-        self.clone_detector().is_other(node, nonce).then_some(previous_session)
+            .filter(|session_handle| !session_handle.sender.is_closed())?;
+        self.clone_detector().has_other_process(node, nonce).then_some(previous_session)
     }
 
     fn clone_detector(&self) -> MutexGuard<'_, CloneDetector> {
@@ -416,10 +431,13 @@ impl AgentService {
             tracing::warn!(%node, %error, "failed to apply worker reports from hello");
         }
 
-        let lost_workers =
-            logs::missing(&self.ctx.replicated.local_view().state, &node, &listed_workers);
+        let lost_workers = logs::workers_with_lost_logs(
+            &self.ctx.replicated.local_view().state,
+            &node,
+            &listed_workers,
+        );
         if !lost_workers.is_empty() {
-            let sealing = lost_logs::settle(
+            let sealing = lost_logs::seal_lost_logs(
                 self.ctx.report_context(),
                 node.clone(),
                 lost_workers,
@@ -442,7 +460,7 @@ impl AgentService {
     /// Records the new session, and cordons the node if two agents are alternating as it.
     async fn detect_cloned_agents(&self, node: &NodeName, process: AgentProcess) {
         let now_ms = self.started_at.elapsed().as_millis() as u64;
-        let clones = self.clone_detector().note(node, now_ms, process);
+        let clones = self.clone_detector().record_session(node, now_ms, process);
         if let Some((first, second)) = clones {
             clone_detection::cordon_cloned_node(&self.ctx, node, &first, &second).await;
         }
@@ -515,9 +533,9 @@ async fn receive_agent_reports(
 
         // If a newer session has taken over, this session's reports are stale.
         let is_newest = if is_retry_only {
-            ctx.live.session(&node).is_some_and(|newest| newest.id == session)
+            ctx.soft_state.session(&node).is_some_and(|newest| newest.id == session)
         } else {
-            ctx.live.record_heartbeat(&node, session)
+            ctx.soft_state.record_heartbeat(&node, session)
         };
         if !is_newest {
             break;
@@ -537,17 +555,18 @@ async fn receive_agent_reports(
     }
 
     // Apply the reports that arrived just before the session ended.
-    if ctx.live.record_heartbeat(&node, session) && !pending_reports.is_empty() {
+    if ctx.soft_state.record_heartbeat(&node, session) && !pending_reports.is_empty() {
         let report = ingest::merge_reports(pending_reports);
         drop(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
     }
-    ctx.live.close_session(&node, session);
-    ctx.live.notify();
+    ctx.soft_state.close_session(&node, session);
+    ctx.soft_state.notify();
 }
 
 /// Returns the batch interval for `node`'s reports.
 fn batch_interval(ctx: &SessionContext, node: &NodeName) -> Duration {
     let view = ctx.replicated.local_view();
-    let has_prefetched_tasks = view.state.nodes.get(node).is_some_and(|node| !node.next.is_empty());
+    let has_prefetched_tasks =
+        view.state.nodes.get(node).is_some_and(|node| !node.prefetch_successors.is_empty());
     if has_prefetched_tasks { PREFETCHED_BATCH_INTERVAL } else { REPORT_BATCH_INTERVAL }
 }

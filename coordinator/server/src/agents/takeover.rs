@@ -21,7 +21,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits out the grace period. Returns `true` if the previous process, whose session was `previous`,
 /// did not take the session back.
-pub(super) async fn pass(
+pub(super) async fn wait_out_grace_period(
     ctx: &SessionContext,
     node: &NodeName,
     session: u64,
@@ -29,8 +29,8 @@ pub(super) async fn pass(
 ) -> bool {
     // Both branches are cancel-safe.
     tokio::select! {
-        () = previous.send.closed() => tokio::time::sleep(RECONNECT_TIMEOUT).await,
+        () = previous.sender.closed() => tokio::time::sleep(RECONNECT_TIMEOUT).await,
         () = tokio::time::sleep(GRACE_PERIOD) => {}
     }
-    ctx.live.session(node).is_some_and(|newest| newest.id == session)
+    ctx.soft_state.session(node).is_some_and(|newest| newest.id == session)
 }

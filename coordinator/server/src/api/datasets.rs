@@ -80,7 +80,7 @@ impl Datasets for DatasetsService {
         &self,
         request: Request<AddDatasetRequest>,
     ) -> Result<Response<AddDatasetResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let AddDatasetRequest { project, name, root, in_place, message, check_only } =
             request.into_inner();
         let (project, name) = parse_names(&project, &name)?;
@@ -95,7 +95,7 @@ impl Datasets for DatasetsService {
             root: &root,
             in_place: in_place.clone(),
             check_only,
-            key: principal.key,
+            key: principal.idempotency_key,
         };
         let command = |content| {
             Command::AddDatasetVersion(Box::new(AddDatasetVersion {
@@ -110,7 +110,7 @@ impl Datasets for DatasetsService {
         let Some((number, existed)) = new_version.add(&self.ctx, command).await? else {
             return Ok(Response::new(AddDatasetResponse::default()));
         };
-        principal.told.about(format!("{name}@{number}"));
+        principal.audit_details.set_subject(format!("{name}@{number}"));
 
         let view = self.ctx.replicated.local_view();
         let version =
@@ -131,7 +131,7 @@ impl Datasets for DatasetsService {
         &self,
         request: Request<ListDatasetsRequest>,
     ) -> Result<Response<ListDatasetsResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let datasets = view.state.datasets.values().filter(|dataset| dataset.project == project);
@@ -140,7 +140,7 @@ impl Datasets for DatasetsService {
     }
 
     async fn get(&self, request: Request<GetDatasetRequest>) -> Result<Response<Dataset>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let GetDatasetRequest { project, name, selector, before, limit } = request.into_inner();
         let (project, name) = parse_names(&project, &name)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
@@ -161,7 +161,7 @@ impl Datasets for DatasetsService {
         &self,
         request: Request<SetDatasetAliasRequest>,
     ) -> Result<Response<Dataset>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let (project, name) = parse_names(&request.project, &request.dataset)?;
         let command = Command::SetDatasetAlias(SetDatasetAlias {
@@ -171,7 +171,7 @@ impl Datasets for DatasetsService {
             version: (!request.remove).then_some(request.version),
             principal: principal.name,
         });
-        propose_idempotent(&self.ctx.replicated, principal.key, command).await?;
+        propose_idempotent(&self.ctx.replicated, principal.idempotency_key, command).await?;
 
         let view = self.ctx.replicated.local_view();
         Ok(Response::new(view::with_version_page(
@@ -186,14 +186,14 @@ impl Datasets for DatasetsService {
         &self,
         request: Request<RemoveDatasetRequest>,
     ) -> Result<Response<RemoveDatasetResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let RemoveDatasetRequest { project, name, version } = request.into_inner();
         let (project, dataset) = parse_names(&project, &name)?;
         let command = RemoveDataset { project, dataset, version, principal: principal.name };
 
         match propose_idempotent(
             &self.ctx.replicated,
-            principal.key,
+            principal.idempotency_key,
             Command::RemoveDataset(command),
         )
         .await?
@@ -207,7 +207,7 @@ impl Datasets for DatasetsService {
         &self,
         request: Request<ListDataTriggersRequest>,
     ) -> Result<Response<ListDataTriggersResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
 
@@ -237,14 +237,14 @@ impl Datasets for DatasetsService {
         &self,
         request: Request<RemoveDataTriggerRequest>,
     ) -> Result<Response<RemoveDataTriggerResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let command = Command::RemoveDataTrigger(RemoveDataTrigger {
             project: names::project(&request.project)?,
             pipeline: PipelineName::new(&request.pipeline).map_err(invalid)?,
             principal: principal.name,
         });
-        propose_idempotent(&self.ctx.replicated, principal.key, command).await?;
+        propose_idempotent(&self.ctx.replicated, principal.idempotency_key, command).await?;
         Ok(Response::new(RemoveDataTriggerResponse {}))
     }
 }

@@ -37,7 +37,7 @@ impl Experiments for ExperimentsService {
         &self,
         request: Request<SearchRunsRequest>,
     ) -> Result<Response<SearchRunsResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         search::search(&self.ctx, request.into_inner()).await.map(Response::new)
     }
 
@@ -45,7 +45,7 @@ impl Experiments for ExperimentsService {
         &self,
         request: Request<CompareRunsRequest>,
     ) -> Result<Response<CompareRunsResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         compare::compare(&self.ctx, request.into_inner()).await.map(Response::new)
     }
 }

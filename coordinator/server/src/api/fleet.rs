@@ -73,7 +73,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<ScheduleBackupsRequest>,
     ) -> Result<Response<BackupSchedule>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         backups::set_schedule(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -120,7 +120,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<PlanMaintenanceRequest>,
     ) -> Result<Response<Maintenance>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         maintenance::plan(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -128,7 +128,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<CancelMaintenanceRequest>,
     ) -> Result<Response<CancelMaintenanceResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         maintenance::cancel(&self.ctx, principal, request.get_ref().number).await?;
         Ok(Response::new(CancelMaintenanceResponse {}))
     }
@@ -151,7 +151,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<CreateTokenRequest>,
     ) -> Result<Response<CreateTokenResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         users::create_token(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -166,7 +166,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<RevokeTokenRequest>,
     ) -> Result<Response<RevokeTokenResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         users::revoke_token(&self.ctx, principal, request.into_inner()).await?;
         Ok(Response::new(RevokeTokenResponse {}))
     }
@@ -179,7 +179,7 @@ impl Fleet for FleetService {
     }
 
     async fn set_user(&self, request: Request<SetUserRequest>) -> Result<Response<User>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         users::set_user(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -201,7 +201,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<SetSecretRequest>,
     ) -> Result<Response<SecretInfo>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         secrets::set(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -209,7 +209,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<RemoveSecretRequest>,
     ) -> Result<Response<RemoveSecretResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         secrets::remove(&self.ctx, principal, request.into_inner()).await?;
         Ok(Response::new(RemoveSecretResponse {}))
     }
@@ -218,7 +218,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<RotateSealingKeyRequest>,
     ) -> Result<Response<RotateSealingKeyResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         key_rotation::rotate(&self.ctx, principal).await.map(Response::new)
     }
 
@@ -226,7 +226,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<ListQuotasRequest>,
     ) -> Result<Response<ListQuotasResponse>, Status> {
-        let grants = authentication::user(&self.ctx.replicated, &request)?.grants;
+        let grants = authentication::request_principal(&self.ctx.replicated, &request)?.grants;
         quotas::list(&self.ctx, &grants).await.map(Response::new)
     }
 
@@ -234,7 +234,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<SetQuotaRequest>,
     ) -> Result<Response<Quota>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         quotas::set(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -242,7 +242,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<QueueRequest>,
     ) -> Result<Response<QueueResponse>, Status> {
-        let grants = authentication::user(&self.ctx.replicated, &request)?.grants;
+        let grants = authentication::request_principal(&self.ctx.replicated, &request)?.grants;
         queue::get(&self.ctx, grants, request.get_ref().all).await.map(Response::new)
     }
 
@@ -250,7 +250,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<UsageRequest>,
     ) -> Result<Response<UsageResponse>, Status> {
-        let grants = authentication::user(&self.ctx.replicated, &request)?.grants;
+        let grants = authentication::request_principal(&self.ctx.replicated, &request)?.grants;
         usage::get(&self.ctx, &grants, request.get_ref()).await.map(Response::new)
     }
 
@@ -280,7 +280,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<UpgradeNodesRequest>,
     ) -> Result<Response<NodesUpgrade>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         upgrades::begin(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -295,7 +295,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<SteerUpgradeRequest>,
     ) -> Result<Response<NodesUpgrade>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         upgrades::steer(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -317,7 +317,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<RotateAuthorityRequest>,
     ) -> Result<Response<RotateAuthorityResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let rotation = certificates::rotate(&self.ctx, principal.name, request.into_inner());
         rotation.await.map(Response::new)
     }
@@ -340,8 +340,11 @@ impl Fleet for FleetService {
         &self,
         request: Request<MoveBlobsRequest>,
     ) -> Result<Response<Self::MoveBlobsStream>, Status> {
-        let progress =
-            blob_migration::follow(self.ctx.cluster_context(), request.into_inner().dir).await?;
+        let progress = blob_migration::migrate_with_progress(
+            self.ctx.cluster_context(),
+            request.into_inner().dir,
+        )
+        .await?;
         Ok(Response::new(ReceiverStream::new(progress)))
     }
 
@@ -349,7 +352,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<AddPeerRequest>,
     ) -> Result<Response<AddPeerResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         invitations::add(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -357,7 +360,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<ReplacePeerRequest>,
     ) -> Result<Response<AddPeerResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         invitations::replace(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 

@@ -14,7 +14,7 @@ pub(super) fn create(
     ctx: &ServerContext,
     request: &Request<CreateLoginCodeRequest>,
 ) -> Result<CreateLoginCodeResponse, Status> {
-    authentication::user(&ctx.replicated, request)?;
+    authentication::request_principal(&ctx.replicated, request)?;
     let header = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
     let token = header.and_then(UserToken::from_authorization);
     let token = token.ok_or_else(|| Status::unauthenticated("the request has no user token"))?;
@@ -22,6 +22,6 @@ pub(super) fn create(
     Ok(CreateLoginCodeResponse {
         code: ctx.login_codes.create(token, Instant::now()),
         ttl_ms: LOGIN_CODE_TTL.as_millis() as u64,
-        page: ctx.group.page.clone(),
+        page: ctx.identity.web_url.clone(),
     })
 }

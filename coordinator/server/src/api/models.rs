@@ -8,7 +8,7 @@ mod rollout;
 pub(super) mod versions;
 pub(crate) mod view;
 
-use runyard_leader::promotion;
+use runyard_leader::gate_promotion;
 use runyard_pipeline::StageKind;
 use runyard_proto::v1::models_server::Models;
 use runyard_proto::v1::{
@@ -72,7 +72,7 @@ impl Models for ModelsService {
         &self,
         request: Request<ListModelsRequest>,
     ) -> Result<Response<ListModelsResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let items = view::list_items(&view.state, &project);
@@ -83,7 +83,7 @@ impl Models for ModelsService {
         &self,
         request: Request<GetModelRequest>,
     ) -> Result<Response<Model>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let project = names::project(&request.project)?;
         let name = names::model(&request.name)?;
@@ -108,7 +108,7 @@ impl Models for ModelsService {
         &self,
         request: Request<AddModelRequest>,
     ) -> Result<Response<AddModelResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         versions::add(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -116,7 +116,7 @@ impl Models for ModelsService {
         &self,
         request: Request<UpdateModelRequest>,
     ) -> Result<Response<ModelVersion>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         versions::update(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -124,7 +124,7 @@ impl Models for ModelsService {
         &self,
         request: Request<SetAliasRequest>,
     ) -> Result<Response<Model>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let project = names::project(&request.project)?;
         let model = names::model(&request.model)?;
@@ -142,7 +142,12 @@ impl Models for ModelsService {
             expected_revision: request.expected_revision,
             task: None,
         };
-        propose_idempotent(&self.ctx.replicated, principal.key, Command::SetAlias(command)).await?;
+        propose_idempotent(
+            &self.ctx.replicated,
+            principal.idempotency_key,
+            Command::SetAlias(command),
+        )
+        .await?;
 
         let view = self.ctx.replicated.local_view();
         let model = view
@@ -156,7 +161,7 @@ impl Models for ModelsService {
         &self,
         request: Request<GetGateRequest>,
     ) -> Result<Response<GateView>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
@@ -170,7 +175,7 @@ impl Models for ModelsService {
         &self,
         request: Request<DecideGateRequest>,
     ) -> Result<Response<GateView>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let task = gate_task(&view.state, &request.project, &request.target)?;
@@ -179,7 +184,7 @@ impl Models for ModelsService {
         let stage = run.and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()));
         let promote = match (run, stage.map(|stage| &stage.kind)) {
             (Some(run), Some(StageKind::Gate(gate))) => {
-                promotion(&view.state, run, gate).map_err(Status::failed_precondition)?
+                gate_promotion(&view.state, run, gate).map_err(Status::failed_precondition)?
             }
             _ => None,
         };
@@ -192,8 +197,12 @@ impl Models for ModelsService {
             reason: request.reason,
             promote,
         };
-        propose_idempotent(&self.ctx.replicated, principal.key, Command::ApproveGate(command))
-            .await?;
+        propose_idempotent(
+            &self.ctx.replicated,
+            principal.idempotency_key,
+            Command::ApproveGate(command),
+        )
+        .await?;
 
         let view = self.ctx.replicated.local_view();
         let task = view
@@ -208,7 +217,7 @@ impl Models for ModelsService {
         &self,
         request: Request<ListDeploymentsRequest>,
     ) -> Result<Response<ListDeploymentsResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
 
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
@@ -226,7 +235,7 @@ impl Models for ModelsService {
         &self,
         request: Request<GetDeploymentRequest>,
     ) -> Result<Response<Deployment>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         self.deployment_response(&view.state, &request.project, &request.name)
@@ -236,7 +245,7 @@ impl Models for ModelsService {
         &self,
         request: Request<ListReleasesRequest>,
     ) -> Result<Response<ListReleasesResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         releases::list(&view, request.get_ref()).map(Response::new)
     }
@@ -245,7 +254,7 @@ impl Models for ModelsService {
         &self,
         request: Request<RollbackRequest>,
     ) -> Result<Response<Deployment>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
 
         let command = Rollback {
@@ -255,7 +264,12 @@ impl Models for ModelsService {
             principal: principal.name,
             reason: request.reason,
         };
-        propose_idempotent(&self.ctx.replicated, principal.key, Command::Rollback(command)).await?;
+        propose_idempotent(
+            &self.ctx.replicated,
+            principal.idempotency_key,
+            Command::Rollback(command),
+        )
+        .await?;
         self.deployment_response(
             &self.ctx.replicated.local_view().state,
             &request.project,
@@ -267,15 +281,19 @@ impl Models for ModelsService {
         &self,
         request: Request<RemoveDeploymentRequest>,
     ) -> Result<Response<RemoveDeploymentResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let command = RemoveDeployment {
             project: names::project(&request.project)?,
             deployment: names::deployment(&request.name)?,
             principal: principal.name,
         };
-        propose_idempotent(&self.ctx.replicated, principal.key, Command::RemoveDeployment(command))
-            .await?;
+        propose_idempotent(
+            &self.ctx.replicated,
+            principal.idempotency_key,
+            Command::RemoveDeployment(command),
+        )
+        .await?;
         Ok(Response::new(RemoveDeploymentResponse {}))
     }
 
@@ -283,7 +301,7 @@ impl Models for ModelsService {
         &self,
         request: Request<ControlRolloutRequest>,
     ) -> Result<Response<Deployment>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         rollout::control(&self.ctx, principal, &request).await?;
         self.deployment_response(
@@ -297,7 +315,7 @@ impl Models for ModelsService {
         &self,
         request: Request<ApiKeysRequest>,
     ) -> Result<Response<ApiKeys>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let ApiKeysRequest { project, deployment } = request.into_inner();
         api_keys::list(&self.ctx, &project, &deployment).await
     }
@@ -306,7 +324,7 @@ impl Models for ModelsService {
         &self,
         request: Request<AddApiKeyRequest>,
     ) -> Result<Response<ApiKeys>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let change = api_keys::parse_addition(&self.ctx, &request)?;
         api_keys::change(&self.ctx, principal, &request.project, &request.deployment, change).await
@@ -316,7 +334,7 @@ impl Models for ModelsService {
         &self,
         request: Request<RemoveApiKeyRequest>,
     ) -> Result<Response<ApiKeys>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let RemoveApiKeyRequest { project, deployment, name } = request.into_inner();
         let change = ApiKeyChange::Remove { name: api_keys::key_name(&name)? };
         api_keys::change(&self.ctx, principal, &project, &deployment, change).await
@@ -326,7 +344,7 @@ impl Models for ModelsService {
         &self,
         request: Request<ApiKeysRequest>,
     ) -> Result<Response<ApiKeys>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let ApiKeysRequest { project, deployment } = request.into_inner();
         api_keys::change(&self.ctx, principal, &project, &deployment, ApiKeyChange::Disable).await
     }

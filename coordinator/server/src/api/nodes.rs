@@ -65,7 +65,7 @@ pub(super) async fn list(
     ctx: &ServerContext,
     request: Request<ListNodesRequest>,
 ) -> Result<ListNodesResponse, Status> {
-    let grants = authentication::user(&ctx.replicated, &request)?.grants;
+    let grants = authentication::request_principal(&ctx.replicated, &request)?.grants;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let state = &view.state;
     let items = state.nodes.values().map(|node| visible_node(ctx, state, node, &grants)).collect();
@@ -77,7 +77,7 @@ pub(super) async fn get(
     ctx: &ServerContext,
     request: Request<GetNodeRequest>,
 ) -> Result<Node, Status> {
-    let grants = authentication::user(&ctx.replicated, &request)?.grants;
+    let grants = authentication::request_principal(&ctx.replicated, &request)?.grants;
     let name = node_name(&request.get_ref().name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
@@ -89,7 +89,7 @@ pub(super) async fn set_eligibility(
     ctx: &ServerContext,
     request: Request<SetEligibilityRequest>,
 ) -> Result<Node, Status> {
-    let principal = authentication::user(&ctx.replicated, &request)?;
+    let principal = authentication::request_principal(&ctx.replicated, &request)?;
     let request = request.into_inner();
     let name = node_name(&request.name)?;
     let eligibility = match request.eligibility.as_str() {
@@ -104,13 +104,11 @@ pub(super) async fn set_eligibility(
     };
 
     let node = name.clone();
-    let Principal { name: principal, key, .. } = principal;
+    let Principal { name: principal, idempotency_key: key, .. } = principal;
     let reason = request.reason;
     let timeout = request.patience_ms.map(DurationMs);
     let command = match eligibility {
-        Eligibility::Draining => {
-            Command::DrainNode(DrainNode { node, patience: timeout, reason, principal })
-        }
+        Eligibility::Draining => Command::DrainNode(DrainNode { node, timeout, reason, principal }),
         Eligibility::Open | Eligibility::Cordoned => {
             Command::SetEligibility(SetEligibility { node, eligibility, reason, principal })
         }
@@ -131,7 +129,8 @@ pub(super) async fn taint(
     ctx: &ServerContext,
     request: Request<TaintNodeRequest>,
 ) -> Result<Node, Status> {
-    let Principal { name: principal, key, .. } = authentication::user(&ctx.replicated, &request)?;
+    let Principal { name: principal, idempotency_key: key, .. } =
+        authentication::request_principal(&ctx.replicated, &request)?;
     let TaintNodeRequest { name, add, remove } = request.into_inner();
     let name = node_name(&name)?;
     let add = names::taints(&add)?;
@@ -147,7 +146,8 @@ pub(super) async fn label(
     ctx: &ServerContext,
     request: Request<LabelNodeRequest>,
 ) -> Result<Node, Status> {
-    let Principal { name: principal, key, .. } = authentication::user(&ctx.replicated, &request)?;
+    let Principal { name: principal, idempotency_key: key, .. } =
+        authentication::request_principal(&ctx.replicated, &request)?;
     let LabelNodeRequest { name, add, remove } = request.into_inner();
     let name = node_name(&name)?;
     let add = names::labels(&add)?;
@@ -163,14 +163,15 @@ pub(super) async fn remove(
     ctx: &ServerContext,
     request: Request<RemoveNodeRequest>,
 ) -> Result<RemoveNodeResponse, Status> {
-    let principal = authentication::user(&ctx.replicated, &request)?;
+    let principal = authentication::request_principal(&ctx.replicated, &request)?;
     let request = request.into_inner();
     let node = node_name(&request.name)?;
 
     let command =
         RemoveNode { node: node.clone(), force: request.force, principal: principal.name };
-    propose_idempotent(&ctx.replicated, principal.key, Command::RemoveNode(command)).await?;
-    ctx.live.forget(&node);
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::RemoveNode(command))
+        .await?;
+    ctx.soft_state.remove_node(&node);
     Ok(RemoveNodeResponse {})
 }
 
@@ -179,11 +180,11 @@ pub(super) async fn stop_orphan(
     ctx: &ServerContext,
     request: Request<StopOrphanRequest>,
 ) -> Result<Node, Status> {
-    let principal = authentication::user(&ctx.replicated, &request)?;
+    let principal = authentication::request_principal(&ctx.replicated, &request)?;
     let request = request.into_inner();
     let name = node_name(&request.node)?;
 
-    if !already_applied(&ctx.replicated, principal.key).await? {
+    if !already_applied(&ctx.replicated, principal.idempotency_key).await? {
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
         let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
         let orphan = node.orphans.keys().find(|key| view::worker_name(key) == request.worker);
@@ -200,7 +201,12 @@ pub(super) async fn stop_orphan(
             reason: request.reason,
             principal: principal.name,
         };
-        propose_idempotent(&ctx.replicated, principal.key, Command::StopOrphan(command)).await?;
+        propose_idempotent(
+            &ctx.replicated,
+            principal.idempotency_key,
+            Command::StopOrphan(command),
+        )
+        .await?;
     }
     updated_node(ctx, &name)
 }
@@ -210,7 +216,7 @@ pub(super) async fn check(
     ctx: &ServerContext,
     request: Request<CheckNodeRequest>,
 ) -> Result<CheckNodeResponse, Status> {
-    authentication::user(&ctx.replicated, &request)?;
+    authentication::request_principal(&ctx.replicated, &request)?;
     let name = node_name(&request.get_ref().name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     if !view.state.nodes.contains_key(&name) {

@@ -37,7 +37,7 @@ impl Provenance for ProvenanceService {
         &self,
         request: Request<TraceRequest>,
     ) -> Result<Response<LineageGraph>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let project = names::project(&request.project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
@@ -51,7 +51,7 @@ impl Provenance for ProvenanceService {
         &self,
         request: Request<ReproduceRequest>,
     ) -> Result<Response<ReproduceResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let project = names::project(&request.project)?;
 
@@ -74,7 +74,7 @@ impl Provenance for ProvenanceService {
         &self,
         request: Request<CompareReproductionRequest>,
     ) -> Result<Response<ReproductionReport>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         comparison::compare(&self.ctx, request.into_inner()).await.map(Response::new)
     }
 }

@@ -29,7 +29,8 @@ pub(super) async fn get(
     let ctx = ctx.clone();
     // A pass over the whole queue is too long for an async task.
     let ordering = blocking(move || {
-        let report = queue_report(&ctx.live, &view.state, ctx.replicated.elapsed(&view.state));
+        let report =
+            queue_report(&ctx.soft_state, &view.state, ctx.replicated.elapsed(&view.state));
         QueueResponse {
             index: view.index,
             ..response(&view.state, &report, &grants, list_every_task)

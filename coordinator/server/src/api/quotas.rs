@@ -23,7 +23,7 @@ fn quota_with_usage(
 ) -> Quota {
     let quota = state.quotas.get(project).copied().unwrap_or_default();
     let entity::Quota { runs, tasks, stored, gpus, weight: _ } = quota;
-    let (runs_used, tasks_used) = state.held_by(project);
+    let (runs_used, tasks_used) = state.unfinished_counts(project);
     let thousandths = gpus_held.get(project).copied().unwrap_or(0);
 
     Quota {
@@ -49,7 +49,7 @@ pub(super) async fn list(
     grants: &Grants,
 ) -> Result<ListQuotasResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let active_projects = view.state.holders();
+    let active_projects = view.state.projects_with_unfinished_work();
     let projects: BTreeSet<&ProjectName> =
         view.state.quotas.keys().chain(active_projects).collect();
     let visible = projects.into_iter().filter(|project| grants.role_in(Some(project)).is_some());
@@ -92,7 +92,8 @@ pub(super) async fn set(
         weight: request.weight.or(current.weight).filter(|weight| *weight != 1),
     };
     let command = SetQuota { project: project.clone(), quota, principal: principal.name };
-    propose_idempotent(&ctx.replicated, principal.key, Command::SetQuota(command)).await?;
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::SetQuota(command))
+        .await?;
 
     let view = ctx.replicated.local_view();
     // A quota may be set before its project exists, so flag an unknown project instead of rejecting

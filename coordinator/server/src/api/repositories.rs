@@ -70,7 +70,7 @@ impl Repositories for RepositoriesService {
         request: Request<SetRepositoryRequest>,
     ) -> Result<Response<Repository>, Status> {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let key = change::add(&self.ctx, principal, request.into_inner()).await?;
         self.poll_and_respond(&key, deadline).await
     }
@@ -79,7 +79,7 @@ impl Repositories for RepositoriesService {
         &self,
         request: Request<SetRepositoryRequest>,
     ) -> Result<Response<Repository>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let key = change::update(&self.ctx, principal, request.into_inner()).await?;
         self.ctx.repositories.request_poll(&key);
         self.details_response(&key).await
@@ -89,7 +89,7 @@ impl Repositories for RepositoriesService {
         &self,
         request: Request<ListRepositoriesRequest>,
     ) -> Result<Response<ListRepositoriesResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let repositories = view.state.ci.repositories.iter().filter(|(key, _)| key.0 == project);
@@ -105,7 +105,7 @@ impl Repositories for RepositoriesService {
         &self,
         request: Request<RepositoryRequest>,
     ) -> Result<Response<Repository>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         self.details_response(&parse_key(&request.project, &request.name)?).await
     }
@@ -115,7 +115,7 @@ impl Repositories for RepositoriesService {
         request: Request<RepositoryRequest>,
     ) -> Result<Response<Repository>, Status> {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let key = parse_key(&request.project, &request.name)?;
 
@@ -136,7 +136,7 @@ impl Repositories for RepositoriesService {
         &self,
         request: Request<PauseRepositoryRequest>,
     ) -> Result<Response<Repository>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let key = parse_key(&request.project, &request.name)?;
 
@@ -153,7 +153,7 @@ impl Repositories for RepositoriesService {
         &self,
         request: Request<RepositoryRequest>,
     ) -> Result<Response<RemoveRepositoryResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let key = parse_key(&request.project, &request.name)?;
         change::propose(&self.ctx, principal, &key, RepositoryChange::Remove).await?;
@@ -164,7 +164,7 @@ impl Repositories for RepositoriesService {
         &self,
         request: Request<ApproveRunRequest>,
     ) -> Result<Response<ApproveRunResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         approve::approve(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 }

@@ -45,7 +45,7 @@ pub(super) use self::list::listed_run;
 use super::models::lineage;
 use super::names;
 use crate::auth::{authentication, authorization};
-use crate::cluster::follower_reads::STALE;
+use crate::cluster::follower_reads::STALE_READ_HEADER;
 use crate::context::ServerContext;
 use crate::grpc_status::{self, status};
 use crate::proposals::{already_applied, propose_idempotent};
@@ -100,7 +100,7 @@ impl Runs for RunsService {
         &self,
         request: Request<SubmitRequest>,
     ) -> Result<Response<SubmitResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         submit::submit(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
@@ -108,23 +108,23 @@ impl Runs for RunsService {
         &self,
         request: Request<SubmitRequest>,
     ) -> Result<Response<PlanResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         plan::plan(&self.ctx, request.into_inner()).await.map(Response::new)
     }
 
     async fn get(&self, request: Request<GetRunRequest>) -> Result<Response<Run>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let run = names::run(&view.state, &project, &request.run)?;
-        Ok(Response::new(view::run(&view.state, &self.ctx.live, run)))
+        Ok(Response::new(view::run(&view.state, &self.ctx.soft_state, run)))
     }
 
     async fn list(
         &self,
         request: Request<ListRunsRequest>,
     ) -> Result<Response<ListRunsResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let project = names::project(&request.project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
@@ -135,15 +135,18 @@ impl Runs for RunsService {
         &self,
         request: Request<CancelRequest>,
     ) -> Result<Response<CancelResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let run = names::run(&view.state, &project, &request.run)?.name.clone();
 
         let command = CancelRun { project, run, reason: request.reason, principal: principal.name };
-        let reply =
-            propose_idempotent(&self.ctx.replicated, principal.key, Command::CancelRun(command))
-                .await?;
+        let reply = propose_idempotent(
+            &self.ctx.replicated,
+            principal.idempotency_key,
+            Command::CancelRun(command),
+        )
+        .await?;
         let stopped = match reply {
             CommandReply::Tasks(tasks) => tasks.len() as u32,
             _ => 0,
@@ -155,7 +158,7 @@ impl Runs for RunsService {
         &self,
         request: Request<DecideStageRequest>,
     ) -> Result<Response<StageApproval>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let run = names::run(&view.state, &project, &request.run)?;
@@ -166,7 +169,7 @@ impl Runs for RunsService {
         &self,
         request: Request<RetryRequest>,
     ) -> Result<Response<RetryResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let run = names::run(&view.state, &project, &request.run)?;
@@ -204,9 +207,12 @@ impl Runs for RunsService {
 
         let name = run_name.to_string();
         let command = RetryRun { project, run: run_name, stage, principal: principal.name };
-        let reply =
-            propose_idempotent(&self.ctx.replicated, principal.key, Command::RetryRun(command))
-                .await?;
+        let reply = propose_idempotent(
+            &self.ctx.replicated,
+            principal.idempotency_key,
+            Command::RetryRun(command),
+        )
+        .await?;
         let tasks = match reply {
             CommandReply::Tasks(tasks) => tasks.iter().map(ToString::to_string).collect(),
             _ => Vec::new(),
@@ -218,8 +224,8 @@ impl Runs for RunsService {
         &self,
         request: Request<DeleteRequest>,
     ) -> Result<Response<DeleteResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
-        if already_applied(&self.ctx.replicated, principal.key).await? {
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+        if already_applied(&self.ctx.replicated, principal.idempotency_key).await? {
             return Ok(Response::new(DeleteResponse {}));
         }
 
@@ -233,19 +239,23 @@ impl Runs for RunsService {
             created_at: run.created_at,
             principal: principal.name,
         };
-        propose_idempotent(&self.ctx.replicated, principal.key, Command::DeleteRun(command))
-            .await?;
+        propose_idempotent(
+            &self.ctx.replicated,
+            principal.idempotency_key,
+            Command::DeleteRun(command),
+        )
+        .await?;
         crate::tracking::purge_after_run_deletion(&self.ctx.tracking, project).await;
         Ok(Response::new(DeleteResponse {}))
     }
 
     async fn why(&self, request: Request<WhyRequest>) -> Result<Response<WhyResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
 
-        let soft_state = self.ctx.live.clone();
+        let soft_state = self.ctx.soft_state.clone();
         let now = self.ctx.replicated.elapsed_for_read(&view.state);
         // Checking suggestions takes several scheduling passes.
         let response = blocking(move || {
@@ -259,7 +269,7 @@ impl Runs for RunsService {
         &self,
         request: Request<LineageRequest>,
     ) -> Result<Response<LineageResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let LineageRequest { project, model, selector, .. } = &request;
         let ctx = self.ctx.with_model_origin(project, model, selector).await?;
@@ -276,7 +286,7 @@ impl Runs for RunsService {
         &self,
         request: Request<EventsRequest>,
     ) -> Result<Response<Self::EventsStream>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let permit = self.ctx.admission.acquire_stream_permit(&principal.name)?;
         let (sender, receiver) = mpsc::channel(256);
         self.ctx.replicated.linearizable_view().await.map_err(status)?;
@@ -292,13 +302,12 @@ impl Runs for RunsService {
         &self,
         request: Request<LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
-        let permit = self
-            .ctx
-            .admission
-            .acquire_stream_permit(&authentication::user(&self.ctx.replicated, &request)?.name)?;
+        let permit = self.ctx.admission.acquire_stream_permit(
+            &authentication::request_principal(&self.ctx.replicated, &request)?.name,
+        )?;
 
         // Stale reads do not support `follow`.
-        let is_stale_read = request.metadata().contains_key(STALE.as_str());
+        let is_stale_read = request.metadata().contains_key(STALE_READ_HEADER.as_str());
         let request = request.into_inner();
         let request = LogsRequest { follow: request.follow && !is_stale_read, ..request };
         let ctx = if request.system {
@@ -318,7 +327,7 @@ impl Runs for RunsService {
         &self,
         request: Request<MetricsRequest>,
     ) -> Result<Response<MetricsResponse>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         metrics::metrics(&self.ctx, request.into_inner()).await.map(Response::new)
     }
 }

@@ -1,7 +1,7 @@
 //! The RPCs that set, list and remove project secrets. No user-facing RPC returns a secret's value.
 
 use runyard_leader::run_policy::check_not_reserved;
-use runyard_leader::secrets::store::{name, set_secret};
+use runyard_leader::secrets::store::{parse_secret_name, set_secret};
 use runyard_pipeline::{Pipeline, SecretName, missing_secrets};
 use runyard_proto::v1::{
     ListSecretsRequest, ListSecretsResponse, RemoveSecretRequest, SecretInfo, SetSecretRequest,
@@ -44,23 +44,28 @@ pub(super) async fn set(
     principal: Principal,
     request: SetSecretRequest,
 ) -> Result<SecretInfo, Status> {
-    let secret_id = (names::project(&request.project)?, name(&request.name)?);
+    let secret_id = (names::project(&request.project)?, parse_secret_name(&request.name)?);
     loop {
         let view = ctx.replicated.local_view();
-        let key = ctx.group.encryption_key_for_state(&view.state);
+        let key = ctx.identity.encryption_key_for_state(&view.state);
         let key = key.map_err(|error| Status::internal(error_chain(&error)))?;
-        let nonce =
-            runyard_encryption::nonce().map_err(|error| Status::internal(error.to_string()))?;
+        let nonce = runyard_encryption::generate_nonce()
+            .map_err(|error| Status::internal(error.to_string()))?;
 
         let set_by = principal.name.clone();
         let command =
             set_secret(&view.state, &key, nonce, secret_id.clone(), &request.value, set_by)?;
         let key_number = command.key;
-        let result =
-            propose_idempotent(&ctx.replicated, principal.key, Command::SetSecret(command)).await;
+        let result = propose_idempotent(
+            &ctx.replicated,
+            principal.idempotency_key,
+            Command::SetSecret(command),
+        )
+        .await;
         // If the encryption key was rotated while the proposal was in flight, retry with the new
         // key.
-        if result.is_ok() || ctx.replicated.local_view().state.sealing_key() == key_number {
+        if result.is_ok() || ctx.replicated.local_view().state.encryption_key_number() == key_number
+        {
             result?;
             break;
         }
@@ -79,9 +84,9 @@ pub(super) async fn remove(
     request: RemoveSecretRequest,
 ) -> Result<(), Status> {
     let project = names::project(&request.project)?;
-    let name = name(&request.name)?;
+    let name = parse_secret_name(&request.name)?;
     let command = RemoveSecret { project, name, principal: principal.name };
-    propose_idempotent(&ctx.replicated, principal.key, Command::RemoveSecret(command))
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::RemoveSecret(command))
         .await
         .map(drop)
 }

@@ -49,7 +49,7 @@ impl StorageService {
         &self,
         request: &Request<T>,
     ) -> Result<(FairPermit<String>, Arc<State>), Status> {
-        let principal = authentication::user(&self.ctx.replicated, request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, request)?;
         let permit = self.ctx.admission.acquire_stream_permit(&principal.name)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         Ok((permit, Arc::clone(&view.state)))
@@ -85,7 +85,7 @@ impl Storage for StorageService {
         &self,
         request: Request<GetRetentionRequest>,
     ) -> Result<Response<RetentionPolicy>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         retention::get(&self.ctx, &request.get_ref().project).await.map(Response::new)
     }
 
@@ -93,7 +93,7 @@ impl Storage for StorageService {
         &self,
         request: Request<SetRetentionRequest>,
     ) -> Result<Response<RetentionPolicy>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         retention::set(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 

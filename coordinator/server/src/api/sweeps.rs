@@ -69,7 +69,7 @@ impl Sweeps for SweepsService {
         &self,
         request: Request<GetSweepRequest>,
     ) -> Result<Response<Sweep>, Status> {
-        authentication::user(&self.ctx.replicated, &request)?;
+        authentication::request_principal(&self.ctx.replicated, &request)?;
         let GetSweepRequest { project, run, stage } = request.into_inner();
         let sweep = self.read_sweep(project, run, stage, |_, _, summary| Ok(view::sweep(summary)));
         sweep.await.map(Response::new)
@@ -79,7 +79,7 @@ impl Sweeps for SweepsService {
         &self,
         request: Request<ExtendSweepRequest>,
     ) -> Result<Response<ExtendSweepResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let ExtendSweepRequest { project, run, stage, trials, gpu_ms } = request.into_inner();
 
         let caller = principal.clone();
@@ -95,8 +95,12 @@ impl Sweeps for SweepsService {
         let gpu_time = DurationMs(gpu_ms);
         let command =
             ExtendSweep { task: task.clone(), trials, gpu_time, principal: principal.name };
-        propose_idempotent(&self.ctx.replicated, principal.key, Command::ExtendSweep(command))
-            .await?;
+        propose_idempotent(
+            &self.ctx.replicated,
+            principal.idempotency_key,
+            Command::ExtendSweep(command),
+        )
+        .await?;
 
         let progress = self.progress(&task).await;
         Ok(Response::new(ExtendSweepResponse { sweep: task.to_string(), progress }))
@@ -106,15 +110,19 @@ impl Sweeps for SweepsService {
         &self,
         request: Request<StopSweepRequest>,
     ) -> Result<Response<StopSweepResponse>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let StopSweepRequest { project, run, stage, now: immediately } = request.into_inner();
         let task =
             self.read_sweep(project, run, stage, |_, _, summary| Ok(summary.task.key.clone()));
         let task = task.await?;
 
         let command = StopSweep { task: task.clone(), now: immediately, principal: principal.name };
-        propose_idempotent(&self.ctx.replicated, principal.key, Command::StopSweep(command))
-            .await?;
+        propose_idempotent(
+            &self.ctx.replicated,
+            principal.idempotency_key,
+            Command::StopSweep(command),
+        )
+        .await?;
 
         let progress = self.progress(&task).await;
         Ok(Response::new(StopSweepResponse { sweep: task.to_string(), progress }))

@@ -26,7 +26,8 @@ pub(super) async fn remove_user(
     ctx: &ServerContext,
     request: Request<RemoveUserRequest>,
 ) -> Result<RemoveUserResponse, Status> {
-    let Principal { name: principal, key, .. } = authentication::user(&ctx.replicated, &request)?;
+    let Principal { name: principal, idempotency_key: key, .. } =
+        authentication::request_principal(&ctx.replicated, &request)?;
     let command = RemoveUser { name: request.into_inner().name, principal };
     propose_idempotent(&ctx.replicated, key, Command::RemoveUser(command)).await?;
     Ok(RemoveUserResponse {})
@@ -106,7 +107,8 @@ pub(super) async fn set_user(
 
     let SetUserRequest { name, disabled, .. } = request;
     let command = SetUser { name: name.clone(), grant, disabled, principal: principal.token };
-    propose_idempotent(&ctx.replicated, principal.key, Command::SetUser(command)).await?;
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::SetUser(command))
+        .await?;
 
     let view = ctx.replicated.local_view();
     let user = view.state.users.get(&name);
@@ -126,10 +128,10 @@ pub(super) async fn create_token(
 
     // Derive the token from the idempotency key, so that a retry returns the same token. Otherwise
     // the first token, which the client never saw, would stay valid.
-    let request_key = principal.key.unwrap_or_else(RequestKey::generate);
+    let request_key = principal.idempotency_key.unwrap_or_else(RequestKey::generate);
     let (id, token, ttl, command) = match request.kind.as_str() {
         "user" => {
-            let token = UserToken::of(&request_key);
+            let token = UserToken::from_request_key(&request_key);
             let id = token.id.as_str().to_owned();
             let ttl = Some(request.ttl_ms).filter(|ms| *ms > 0);
             validate_user_name(&request.name)?;
@@ -158,7 +160,8 @@ pub(super) async fn create_token(
                 )));
             }
 
-            let token = JoinToken::of(&request_key, ctx.group.authorities().shown.pin());
+            let token =
+                JoinToken::from_request_key(&request_key, ctx.identity.authorities().current.pin());
             let id = token.id.as_str().to_owned();
             let ttl = request.ttl_ms.min(JOIN_TTL_MS_MAX);
             let ttl = if ttl == 0 { JOIN_TTL_MS_MAX } else { ttl };
@@ -179,7 +182,7 @@ pub(super) async fn create_token(
         }
     };
 
-    let mut commands = vec![with_key(&ctx.replicated, principal.key, command)?];
+    let mut commands = vec![with_key(&ctx.replicated, principal.idempotency_key, command)?];
     if !binding.is_empty() {
         let bind = Command::BindToken(BindToken { id: id.clone(), binding });
         commands.push(with_key(&ctx.replicated, None, bind)?);
@@ -188,7 +191,7 @@ pub(super) async fn create_token(
         applied.outcome.map_err(|refusal| refused(&refusal))?;
     }
 
-    principal.told.say(format!("token {id}"));
+    principal.audit_details.set_text(format!("token {id}"));
     let expires_ms = ttl.map_or(0, |ttl| wall_ms().saturating_add(ttl));
     Ok(CreateTokenResponse { token, id, expires_ms })
 }
@@ -253,7 +256,7 @@ pub(super) async fn revoke_token(
     }
 
     let command = RevokeToken { id, principal: principal.token };
-    propose_idempotent(&ctx.replicated, principal.key, Command::RevokeToken(command))
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::RevokeToken(command))
         .await
         .map(drop)
 }

@@ -10,7 +10,7 @@ use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
-use crate::admission::storage_quota::check_stored;
+use crate::admission::storage_quota::check_storage_quota;
 use crate::context::ServerContext;
 use crate::grpc_status::{self, refused, status};
 use crate::proposals::{already_applied, propose_idempotent};
@@ -40,11 +40,11 @@ impl NewVersion<'_> {
     ) -> Result<Option<(u64, bool)>, Status> {
         if self.check_only {
             let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-            check_stored(&ctx.replicated, &ctx.store, self.project)?;
+            check_storage_quota(&ctx.replicated, &ctx.store, self.project)?;
             let content = VersionContent { root: Digest::of(b"not uploaded"), bytes: 0, files: 0 };
             return view
                 .state
-                .try_out(command(content))
+                .dry_run(command(content))
                 .map(|()| None)
                 .map_err(|refusal| refused(&refusal));
         }

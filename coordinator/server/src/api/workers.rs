@@ -96,8 +96,8 @@ impl WorkersService {
             ))
         };
 
-        let session = self.ctx.live.wait_for_session(node).await.ok_or_else(not_connected)?;
-        if !session.capabilities.enter {
+        let session = self.ctx.soft_state.wait_for_session(node).await.ok_or_else(not_connected)?;
+        if !session.capabilities.allows_exec {
             return Err(Status::failed_precondition(format!(
                 "the agent on node {node} is older than this coordinator and does not support tunnels into \
                  workers; upgrade it (its workers keep running)"
@@ -110,7 +110,7 @@ impl WorkersService {
             let action = Some(action);
             to_agent::Message::Enter(EnterRequest { ticket, project, worker, errand: action })
         };
-        let ticket = self.ctx.exec_tunnels.ask(&self.ctx.live, node, request).await;
+        let ticket = self.ctx.exec_tunnels.send_request(&self.ctx.soft_state, node, request).await;
         let mut ticket = ticket.ok_or_else(not_connected)?;
 
         let agent_stream =
@@ -135,8 +135,8 @@ impl Workers for WorkersService {
         &self,
         request: Request<Streaming<OpenRequest>>,
     ) -> Result<Response<Self::OpenStream>, Status> {
-        let principal = authentication::user(&self.ctx.replicated, &request)?;
-        let address = admission::address(request.extensions());
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+        let address = admission::client_ip(request.extensions());
         let mut incoming = request.into_inner();
         let first_message = incoming.message().await?;
         let first_message =
@@ -163,7 +163,9 @@ impl Workers for WorkersService {
             self.tunnel_limiter.try_acquire_for_owner(principal.name.clone()).ok_or_else(|| {
                 busy("too many tunnels into workers are open; close some, or try again in a moment")
             })?;
-        principal.told.say(format!("{} on node {}: {description}", location.worker, location.node));
+        principal
+            .audit_details
+            .set_text(format!("{} on node {}: {description}", location.worker, location.node));
         let agent_stream = self.open_tunnel(&location, action).await?;
 
         let (sender, receiver) = mpsc::channel(OUTGOING_MAX);

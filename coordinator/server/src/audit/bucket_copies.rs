@@ -70,7 +70,7 @@ impl BucketAuditCopy {
         for peer in self.files.list_dirs(FOLDER).map_err(io::Error::other)? {
             let copy = Self { files: self.files.clone(), dir: format!("{FOLDER}/{peer}") };
             let sizes: Vec<_> = copy.sizes()?.into_iter().collect();
-            for expired in files::removable(&sizes, next, FOLDER_BYTES_MAX).0 {
+            for expired in files::files_to_delete(&sizes, next, FOLDER_BYTES_MAX).0 {
                 self.files.delete(&copy.key(expired)).map_err(io::Error::other)?;
             }
         }

@@ -90,7 +90,11 @@ pub(super) struct AuditDeduplicator {
 
 impl AuditDeduplicator {
     /// Returns `record` if it should be written now, or `None` if it was counted as a duplicate.
-    pub(super) fn take(&mut self, record: AuditRecord, now: Instant) -> Option<AuditRecord> {
+    pub(super) fn filter_duplicate(
+        &mut self,
+        record: AuditRecord,
+        now: Instant,
+    ) -> Option<AuditRecord> {
         let mut key = DedupKey::for_record(&record);
         if !self.entries.contains_key(&key) && !self.try_count_distinct(&key, now) {
             key = key.coarser_key();
@@ -137,21 +141,21 @@ impl AuditDeduplicator {
     }
 
     /// Returns when the oldest entry expires, at which point its count may need writing.
-    pub(super) fn due(&self) -> Option<Instant> {
+    pub(super) fn next_expiry(&self) -> Option<Instant> {
         self.order.front().and_then(|key| Some(self.entries.get(key)?.written_at + WINDOW))
     }
 
     /// Removes expired entries and returns summary records for those that had duplicates.
-    pub(super) fn over(&mut self, now: Instant) -> Vec<AuditRecord> {
+    pub(super) fn drain_expired(&mut self, now: Instant) -> Vec<AuditRecord> {
         let mut summaries = Vec::new();
-        while self.due().is_some_and(|due| due <= now) {
+        while self.next_expiry().is_some_and(|due| due <= now) {
             summaries.extend(self.pop_oldest());
         }
         summaries
     }
 
     /// Removes all entries and returns summary records for those that had duplicates.
-    pub(super) fn all(&mut self) -> Vec<AuditRecord> {
+    pub(super) fn drain_all(&mut self) -> Vec<AuditRecord> {
         let mut summaries = Vec::new();
         while !self.order.is_empty() {
             summaries.extend(self.pop_oldest());
@@ -189,14 +193,14 @@ mod tests {
             let mut lines = Vec::new();
             for n in 0..100_000_u32 {
                 let one = record("", &format!("10.0.{}.1", n % 1_000), result);
-                lines.extend(repeats.take(one, begun));
+                lines.extend(repeats.filter_duplicate(one, begun));
             }
             assert!(lines.len() <= UNAUTHENTICATED_MAX + 1, "{}", lines.len());
-            assert_eq!(repeats.over(begun), []);
-            assert_eq!(repeats.due(), Some(begun + WINDOW));
-            lines.extend(repeats.over(begun + WINDOW));
+            assert_eq!(repeats.drain_expired(begun), []);
+            assert_eq!(repeats.next_expiry(), Some(begun + WINDOW));
+            lines.extend(repeats.drain_expired(begun + WINDOW));
             assert_eq!(lines.iter().map(|line| line.times).sum::<u32>(), 100_000);
-            assert_eq!(repeats.due(), None);
+            assert_eq!(repeats.next_expiry(), None);
         }
     }
 
@@ -208,22 +212,25 @@ mod tests {
             subject: subject.to_string(),
             ..record(user, "10.1.0.1", "ok")
         };
-        let mut lines: Vec<AuditRecord> =
-            (0..100_000).filter_map(|_| repeats.take(change("ci", "Submit", 0), now)).collect();
-        lines.extend(repeats.over(now + WINDOW));
+        let mut lines: Vec<AuditRecord> = (0..100_000)
+            .filter_map(|_| repeats.filter_duplicate(change("ci", "Submit", 0), now))
+            .collect();
+        lines.extend(repeats.drain_expired(now + WINDOW));
         assert_eq!(lines.iter().map(|line| line.times).collect::<Vec<_>>(), [1, 99_999]);
         // An endless series of distinct changes is limited too.
-        let noted = (0..100_000).filter_map(|n| repeats.take(change("ci", "Cancel", n), now));
+        let noted =
+            (0..100_000).filter_map(|n| repeats.filter_duplicate(change("ci", "Cancel", n), now));
         assert_eq!(noted.count(), DAILY_CHANGES_MAX as usize + 1);
         for change in [change("ci", "SetUser", 1), change("ada", "Cancel", 1)] {
-            assert_eq!(repeats.take(change.clone(), now), Some(change));
+            assert_eq!(repeats.filter_duplicate(change.clone(), now), Some(change));
         }
         let refusal = record("ci", "10.1.0.1", "refused");
-        assert_eq!(repeats.take(refusal.clone(), now), Some(refusal));
+        assert_eq!(repeats.filter_duplicate(refusal.clone(), now), Some(refusal));
         // The limit resets the next day.
         let next = now + DAY;
-        repeats.over(next);
-        let noted = (0..100).filter_map(|n| repeats.take(change("ci", "Cancel", n), next));
+        repeats.drain_expired(next);
+        let noted =
+            (0..100).filter_map(|n| repeats.filter_duplicate(change("ci", "Cancel", n), next));
         assert_eq!(noted.count(), 100);
     }
 
@@ -231,27 +238,30 @@ mod tests {
     fn audit_flood_does_not_hide_authenticated_users() {
         let (mut repeats, now) = (AuditDeduplicator::default(), Instant::now());
         for n in 0..1_000 {
-            repeats.take(record("", &format!("10.0.{n}.1"), "refused"), now);
+            repeats.filter_duplicate(record("", &format!("10.0.{n}.1"), "refused"), now);
         }
         let for_record = |project: &str| AuditRecord {
             project: project.to_owned(),
             ..record("bob", "10.1.0.1", "refused")
         };
         for project in ["vision", "speech"] {
-            assert_eq!(repeats.take(for_record(project), now), Some(for_record(project)));
-            assert_eq!(repeats.take(for_record(project), now), None);
+            assert_eq!(
+                repeats.filter_duplicate(for_record(project), now),
+                Some(for_record(project))
+            );
+            assert_eq!(repeats.filter_duplicate(for_record(project), now), None);
         }
         // One user's flood does not hide another user either.
         for n in 0..1_000 {
-            repeats.take(for_record(&format!("p-{n}")), now);
+            repeats.filter_duplicate(for_record(&format!("p-{n}")), now);
         }
         let eve = record("eve", "10.1.0.1", "refused");
-        assert_eq!(repeats.take(eve.clone(), now), Some(eve));
+        assert_eq!(repeats.filter_duplicate(eve.clone(), now), Some(eve));
         // Requests that may have been executed are distinguished by subject.
         let mut repeats = AuditDeduplicator::default();
         for subject in ["ada", "eve"] {
             let left = AuditRecord { subject: subject.into(), ..record("bob", "10.1.0.1", "left") };
-            assert_eq!(repeats.take(left.clone(), now), Some(left));
+            assert_eq!(repeats.filter_duplicate(left.clone(), now), Some(left));
         }
     }
 }

@@ -112,7 +112,7 @@ impl AuditFileWriter {
             file_id.1 += 1;
         }
 
-        let is_full = make_room(&self.dir, &existing, &file_id, self.bytes_max);
+        let is_full = apply_retention(&self.dir, &existing, &file_id, self.bytes_max);
         if is_full && !std::mem::replace(&mut self.is_full, true) {
             tracing::warn!(
                 bytes_max = self.bytes_max,
@@ -146,7 +146,7 @@ impl AuditFileWriter {
 /// Deletes the oldest of the `existing` files in `dir` if they have expired or the total exceeds
 /// `bytes_max`. Never deletes `next`, the file being written. Returns whether any was deleted
 /// because of the size limit.
-pub(super) fn make_room(
+pub(super) fn apply_retention(
     dir: &Path,
     existing: &[AuditFileId],
     next: &AuditFileId,
@@ -157,7 +157,7 @@ pub(super) fn make_room(
     };
     let sizes: Vec<_> =
         existing.iter().map(|file_id| (file_id.clone(), size_of_file(file_id))).collect();
-    let (to_delete, is_full) = removable(&sizes, next, bytes_max);
+    let (to_delete, is_full) = files_to_delete(&sizes, next, bytes_max);
 
     for file_id in to_delete {
         // A failed deletion must not block writing.
@@ -168,8 +168,8 @@ pub(super) fn make_room(
     is_full
 }
 
-/// Chooses the files that [`make_room`] deletes, given their sizes.
-pub(super) fn removable<'a>(
+/// Chooses the files that [`apply_retention`] deletes, given their sizes.
+pub(super) fn files_to_delete<'a>(
     sizes: &'a [(AuditFileId, u64)],
     next: &AuditFileId,
     bytes_max: u64,

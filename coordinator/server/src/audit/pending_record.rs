@@ -30,10 +30,10 @@ impl AuditOutcome {
     /// Derives the outcome from gRPC response headers, which carry the status if the response has
     /// no message.
     pub(crate) fn for_grpc_response(headers: &HeaderMap) -> Self {
-        Status::from_header_map(headers).map_or(Self::Ok, |status| Self::of(&status))
+        Status::from_header_map(headers).map_or(Self::Ok, |status| Self::for_status(&status))
     }
 
-    pub(crate) fn of(status: &Status) -> Self {
+    pub(crate) fn for_status(status: &Status) -> Self {
         match status.code() {
             Code::Ok => Self::Ok,
             Code::PermissionDenied | Code::Unauthenticated => {
@@ -73,12 +73,12 @@ struct AuditDetailsInner {
 
 impl AuditDetails {
     /// Sets the detail text, replacing any earlier one.
-    pub(crate) fn say(&self, text: String) {
+    pub(crate) fn set_text(&self, text: String) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).text = text;
     }
 
     /// Sets the subject, for requests in which its name is known only after processing.
-    pub(crate) fn about(&self, subject: String) {
+    pub(crate) fn set_subject(&self, subject: String) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).subject = subject;
     }
 
@@ -101,16 +101,16 @@ pub(crate) struct PendingAuditRecord {
     pub(crate) project: String,
     pub(crate) subject: String,
     /// The request's other audited fields.
-    pub(crate) asked: String,
-    pub(crate) told: AuditDetails,
+    pub(crate) request_fields: String,
+    pub(crate) details: AuditDetails,
     /// Whether the request was authorized. Nothing is executed before that.
-    pub(crate) is_let_in: bool,
+    pub(crate) is_authorized: bool,
     /// The log in which to record a cancelled request, which may still have taken effect.
     audit: Option<Arc<AuditLog>>,
 }
 
 impl PendingAuditRecord {
-    pub(crate) fn of<B>(
+    pub(crate) fn for_request<B>(
         policy: &'static RpcPolicy,
         request: &Request<B>,
         audit: &Arc<AuditLog>,
@@ -132,22 +132,22 @@ impl PendingAuditRecord {
             token: String::new(),
             project: String::new(),
             subject: String::new(),
-            asked: String::new(),
-            told: AuditDetails::default(),
-            is_let_in: false,
+            request_fields: String::new(),
+            details: AuditDetails::default(),
+            is_authorized: false,
             audit: policy.is_audited.then(|| Arc::clone(audit)),
         }
     }
 
     /// Records the outcome. Refusals are always recorded; other outcomes only for audited RPCs.
-    pub(crate) fn end(mut self, audit: &AuditLog, outcome: &AuditOutcome) {
+    pub(crate) fn finish(mut self, audit: &AuditLog, outcome: &AuditOutcome) {
         self.audit = None;
         match outcome {
-            AuditOutcome::Ok if self.policy.is_audited => audit.note(self.build_record("ok", "")),
+            AuditOutcome::Ok if self.policy.is_audited => audit.record(self.build_record("ok", "")),
             AuditOutcome::Failed(reason) if self.policy.is_audited => {
-                audit.note(self.build_record("failed", reason))
+                audit.record(self.build_record("failed", reason))
             }
-            AuditOutcome::Refused(reason) => audit.note(self.build_record("refused", reason)),
+            AuditOutcome::Refused(reason) => audit.record(self.build_record("refused", reason)),
             AuditOutcome::Ok | AuditOutcome::Failed(_) => {}
         }
     }
@@ -156,9 +156,9 @@ impl PendingAuditRecord {
         // Redact before truncating: a truncated secret is no longer recognized, but still reveals a
         // lot.
         let sanitize = |text: &str| redact(text).chars().take(TEXT_CHARS_MAX).collect::<String>();
-        let AuditDetailsInner { text, subject } = self.told.snapshot();
+        let AuditDetailsInner { text, subject } = self.details.snapshot();
         let subject = if subject.is_empty() { &self.subject } else { &subject };
-        let message_parts = [message.to_owned(), self.asked.clone(), text];
+        let message_parts = [message.to_owned(), self.request_fields.clone(), text];
         let message_parts: Vec<String> =
             message_parts.into_iter().filter(|text| !text.is_empty()).collect();
 
@@ -189,9 +189,9 @@ impl Drop for PendingAuditRecord {
     fn drop(&mut self) {
         // Record only authorized requests; the others had no effect.
         if let Some(audit) = self.audit.take()
-            && self.is_let_in
+            && self.is_authorized
         {
-            audit.note(self.build_record("left", "the client disconnected before the response"));
+            audit.record(self.build_record("left", "the client disconnected before the response"));
         }
     }
 }

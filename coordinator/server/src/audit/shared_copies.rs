@@ -15,7 +15,7 @@ use runyard_transport::task::blocking;
 use tokio_util::sync::CancellationToken;
 
 use super::bucket_copies::{BucketAuditCopy, BucketAuditMirror, FOLDER};
-use super::files::{AuditFileId, FOLDER_BYTES_MAX, list, make_room, path};
+use super::files::{AuditFileId, FOLDER_BYTES_MAX, apply_retention, list, path};
 use super::{AuditLog, AuditQuery, AuditRecord};
 
 /// Records written within this time are copied together. A crash may leave this much uncopied.
@@ -32,7 +32,7 @@ pub(crate) enum AuditLocation {
 
 impl AuditLocation {
     /// Returns the place in the blob store that mirrors coordinator `peer`'s audit log.
-    pub(crate) fn of_copy(store: &StoreFiles, peer: u64) -> Self {
+    pub(crate) fn for_mirror(store: &StoreFiles, peer: u64) -> Self {
         match store.location().folder() {
             Some(dir) => Self::Folder(audit_mirror_dir(dir, peer)),
             None => Self::Bucket(BucketAuditCopy::new(store, peer)),
@@ -63,7 +63,7 @@ impl AuditLocation {
         match self {
             Self::Folder(dir) => super::read(dir, query, visit),
             Self::Bucket(copy) => copy.read(query.since_ms..=query.last_ms(), |record| {
-                !query.wants(&record) || visit(record)
+                !query.matches(&record) || visit(record)
             }),
         }
     }
@@ -239,7 +239,7 @@ impl AuditLogMirror {
         for folder in mirrors.into_iter().flatten().flatten() {
             let folder = folder.path();
             if let Ok(file_ids) = list(&folder) {
-                make_room(&folder, &file_ids, next, FOLDER_BYTES_MAX);
+                apply_retention(&folder, &file_ids, next, FOLDER_BYTES_MAX);
             }
         }
     }
@@ -276,7 +276,7 @@ mod tests {
         let target_dir = audit_mirror_dir(store.path(), 7);
         let note = |audit: &AuditLog, message: &str| {
             let (at_ms, result) = (wall_ms(), "ok".to_owned());
-            audit.note(AuditRecord {
+            audit.record(AuditRecord {
                 at_ms,
                 result,
                 message: message.into(),

@@ -12,23 +12,23 @@ use super::shared_copies::AuditLocation;
 use super::{AuditQuery, AuditRecord};
 
 /// Number of entries buffered for a slow reader.
-pub(crate) const WAITING_MAX: usize = 256;
+pub(crate) const BUFFERED_ENTRIES_MAX: usize = 256;
 /// Maximum `limit` when requesting the newest entries, which are all held in memory.
 const NEWEST_MAX: u32 = 100_000;
 
 pub(crate) type AuditEntryReceiver = mpsc::Receiver<Result<AuditEntry, Status>>;
 
 /// Streams the matching audit records of coordinator `peer` from its own log in `dir`.
-pub(crate) fn of_folder(
+pub(crate) fn stream_dir(
     dir: &Path,
     peer: u64,
     request: &AuditRequest,
 ) -> Result<AuditEntryReceiver, Status> {
-    of_location(AuditLocation::Folder(dir.to_owned()), peer, request)
+    stream_location(AuditLocation::Folder(dir.to_owned()), peer, request)
 }
 
 /// Streams the matching audit records of coordinator `peer` from its own log or a mirror.
-pub(crate) fn of_location(
+pub(crate) fn stream_location(
     location: AuditLocation,
     peer: u64,
     request: &AuditRequest,
@@ -41,7 +41,7 @@ pub(crate) fn of_location(
         )));
     }
 
-    let (sender, receiver) = mpsc::channel(WAITING_MAX);
+    let (sender, receiver) = mpsc::channel(BUFFERED_ENTRIES_MAX);
     let project = request.in_project.clone();
     let query = AuditQuery { since_ms, until_ms, user, address, call, project, subject, result };
 

@@ -3,7 +3,7 @@
 
 use tonic::Status;
 
-use super::request_peek::{ProtoFieldValue, field, text};
+use super::request_peek::{ProtoFieldValue, field, string_field};
 use crate::rpc_policy::AuditField;
 
 /// Formats the `audit_fields` of an encoded message, as in `role admin, disabled no`. Unset fields
@@ -12,7 +12,7 @@ pub(super) fn format_fields(message: &[u8], audit_fields: &[AuditField]) -> Resu
     let mut parts = Vec::new();
     for audit_field in audit_fields {
         match *audit_field {
-            AuditField::Text(number, label) => match text(message, number)? {
+            AuditField::Text(number, label) => match string_field(message, number)? {
                 "" => {}
                 value => parts.push(format!("{label} {}", quote_unless_word(value))),
             },

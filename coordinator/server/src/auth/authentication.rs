@@ -11,7 +11,7 @@ use tonic::{Extensions, Request, Status};
 
 use super::authorization;
 use super::context::AuthContext;
-use crate::admission::address;
+use crate::admission::client_ip;
 use crate::audit::pending_record::AuditDetails;
 
 /// The authenticated user behind a request.
@@ -23,9 +23,9 @@ pub(crate) struct Principal {
     /// The token's permissions.
     pub(crate) grants: Grants,
     /// Lets the handler add details to the audit record.
-    pub(crate) told: AuditDetails,
+    pub(crate) audit_details: AuditDetails,
     /// The request's idempotency key, if any.
-    pub(crate) key: Option<RequestKey>,
+    pub(crate) idempotency_key: Option<RequestKey>,
 }
 
 /// Returns the current permissions of the token with ID `token`. Used by streaming responses,
@@ -35,14 +35,14 @@ pub(crate) fn current_token_grants(state: &State, token: &str) -> Grants {
 }
 
 /// Returns the user behind a request. The auth middleware has already authorized it.
-pub(crate) fn user<T>(
+pub(crate) fn request_principal<T>(
     replicated: &ReplicatedState,
     request: &Request<T>,
 ) -> Result<Principal, Status> {
     let audit_details = request.extensions().get::<AuditDetails>().cloned().unwrap_or_default();
     let principal = authenticate_metadata(&replicated.local_view().state, request.metadata())?;
-    let key = RequestKey::of(request.metadata(), &principal.token)?;
-    Ok(Principal { told: audit_details, key, ..principal })
+    let key = RequestKey::from_metadata(request.metadata(), &principal.token)?;
+    Ok(Principal { audit_details, idempotency_key: key, ..principal })
 }
 
 /// Authenticates the bearer token in `metadata`.
@@ -56,12 +56,12 @@ pub(crate) fn authenticate_metadata(
 
 /// Authenticates an `Authorization` header value for the middleware. Invalid tokens are
 /// rate-limited per address.
-pub(crate) fn admit(
+pub(crate) fn authenticate_with_rate_limit(
     ctx: &AuthContext,
     extensions: &Extensions,
     header: &str,
 ) -> Result<Principal, Status> {
-    let ip = address(extensions);
+    let ip = client_ip(extensions);
     let token = UserToken::from_authorization(header);
     let id = token.as_ref().map_or("", |token| token.id.as_str());
     ctx.auth_failures.check(ip, id)?;
@@ -93,14 +93,14 @@ pub(crate) fn authenticate_header(state: &State, header: &str) -> Result<Princip
 
     let token = UserToken::from_authorization(header).ok_or_else(invalid_token)?;
     let stored_token = verify_token(state, &token)
-        .filter(|stored_token| authorization::is_good(state, stored_token));
+        .filter(|stored_token| authorization::is_token_valid(state, stored_token));
     let stored_token = stored_token.ok_or_else(invalid_token)?;
     Ok(Principal {
         name: stored_token.name.clone(),
         token: stored_token.id.clone(),
         grants: state.grants_of(stored_token),
-        told: AuditDetails::default(),
-        key: None,
+        audit_details: AuditDetails::default(),
+        idempotency_key: None,
     })
 }
 

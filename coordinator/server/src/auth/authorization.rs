@@ -13,17 +13,17 @@ use super::authentication::Principal;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AuthzScope {
     Project(ProjectName),
-    All,
+    AllProjects,
     /// Any project. The response is filtered to what the caller may see.
-    Somewhere,
+    AnyProject,
 }
 
 impl AuthzScope {
     fn role(&self, grants: &Grants) -> Option<Role> {
         match self {
             Self::Project(project) => grants.role_in(Some(project)),
-            Self::All => grants.role_in(None),
-            Self::Somewhere => grants.highest(),
+            Self::AllProjects => grants.role_in(None),
+            Self::AnyProject => grants.highest(),
         }
     }
 }
@@ -32,8 +32,8 @@ impl std::fmt::Display for AuthzScope {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Project(project) => write!(f, "in project {project}"),
-            Self::All => f.write_str("in all projects"),
-            Self::Somewhere => f.write_str("in any project"),
+            Self::AllProjects => f.write_str("in all projects"),
+            Self::AnyProject => f.write_str("in any project"),
         }
     }
 }
@@ -46,11 +46,11 @@ pub(crate) struct AuthzContext {
     pub(crate) token: String,
     /// The required role; `None` accepts any valid token.
     pub(crate) role: Option<Role>,
-    pub(crate) place: AuthzScope,
+    pub(crate) scope: AuthzScope,
 }
 
 /// Returns whether a user token is currently valid: not revoked, not expired, and its user enabled.
-pub(super) fn is_good(state: &State, token: &Token) -> bool {
+pub(super) fn is_token_valid(state: &State, token: &Token) -> bool {
     let now_ms = wall_ms();
     !token.revoked
         && token.expires_at.is_none_or(|expires_at| expires_at.0 > now_ms)
@@ -63,8 +63,8 @@ impl AuthzContext {
     /// # Errors
     /// `Unauthenticated` if the token is no longer valid; `PermissionDenied` if it lacks the
     /// required role.
-    pub(crate) fn permit(&self, state: &State) -> Result<(), Status> {
-        let token = state.tokens.get(&self.token).filter(|token| is_good(state, token));
+    pub(crate) fn authorize(&self, state: &State) -> Result<(), Status> {
+        let token = state.tokens.get(&self.token).filter(|token| is_token_valid(state, token));
         let token = token.ok_or_else(|| {
             Status::unauthenticated(
                 "the token was revoked or expired during the request; get a new one from an admin",
@@ -72,7 +72,7 @@ impl AuthzContext {
         })?;
 
         match self.role {
-            Some(role) if self.place.role(&state.grants_of(token)) < Some(role) => {
+            Some(role) if self.scope.role(&state.grants_of(token)) < Some(role) => {
                 Err(self.permission_denied(state, token, role))
             }
             _ => Ok(()),
@@ -82,7 +82,7 @@ impl AuthzContext {
     /// Returns a hint naming projects in which the caller does hold `role`, in case `--project` was
     /// forgotten.
     fn other_projects_hint(&self, grants: &Grants, role: Role) -> String {
-        if !matches!(self.place, AuthzScope::Project(_)) {
+        if !matches!(self.scope, AuthzScope::Project(_)) {
             return String::new();
         }
 
@@ -104,7 +104,7 @@ impl AuthzContext {
     /// admin of only one project, because that would reveal that the project exists.
     fn permission_denied(&self, state: &State, token: &Token, role: Role) -> Status {
         let name = &token.name;
-        let scope = &self.place;
+        let scope = &self.scope;
         let role_name = role.as_str();
         let user_role = state.users.get(name).and_then(|user| scope.role(&user.grants));
         if user_role >= Some(role) {
@@ -131,8 +131,8 @@ impl AuthzContext {
         }
         let flag = match scope {
             AuthzScope::Project(project) => format!("--project {project}"),
-            AuthzScope::All => "--all-projects".to_owned(),
-            AuthzScope::Somewhere => "--project PROJECT".to_owned(),
+            AuthzScope::AllProjects => "--all-projects".to_owned(),
+            AuthzScope::AnyProject => "--project PROJECT".to_owned(),
         };
         let other_projects_hint = self.other_projects_hint(&state.grants_of(token), role);
 
@@ -146,7 +146,7 @@ impl AuthzContext {
 
 /// Returns whether a user with `grants` may see `event`. Cluster-wide events require read access to
 /// all projects; token and user events require the admin role.
-pub(crate) fn sees(grants: &Grants, event: &Event) -> bool {
+pub(crate) fn may_see_event(grants: &Grants, event: &Event) -> bool {
     let required_role = match event.kind {
         EventKind::TokenCreated { .. }
         | EventKind::TokenRevoked { .. }
@@ -167,7 +167,7 @@ pub(crate) fn require_project_role(
     role: Role,
 ) -> Result<(), Status> {
     let scope = AuthzScope::Project(project.clone());
-    AuthzContext { token: principal.token.clone(), role: Some(role), place: scope }.permit(state)
+    AuthzContext { token: principal.token.clone(), role: Some(role), scope }.authorize(state)
 }
 
 /// Checks that the caller may add a version to a dataset. That takes the operator role if the version

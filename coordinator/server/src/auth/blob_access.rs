@@ -12,11 +12,11 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
 use super::authentication::{authenticate_metadata, certificate_expired_error};
-use crate::admission::storage_quota::check_stored;
+use crate::admission::storage_quota::check_storage_quota;
 
 /// Checks that the caller may access a project's blobs. A node must have work in the project. A
 /// user's role has already been checked by the auth middleware.
-pub(crate) fn blobs(
+pub(crate) fn check_blob_access(
     replicated: &ReplicatedState,
     soft_state: &LeaderSoftState,
     store: &BlobStore,
@@ -30,7 +30,7 @@ pub(crate) fn blobs(
     if let Some(info @ ConnectInfo { identity: ClientIdentity::Agent { node, fingerprint }, .. }) =
         info
     {
-        if info.is_over(wall_ms()) {
+        if info.is_certificate_expired(wall_ms()) {
             return Err(certificate_expired_error(node));
         }
         let enrolled =
@@ -54,5 +54,9 @@ pub(crate) fn blobs(
 
     authenticate_metadata(&view.state, metadata)?;
     // The quota applies only to users: running work may always store its logs and results.
-    if access == BlobAccess::Write { check_stored(replicated, store, project) } else { Ok(()) }
+    if access == BlobAccess::Write {
+        check_storage_quota(replicated, store, project)
+    } else {
+        Ok(())
+    }
 }

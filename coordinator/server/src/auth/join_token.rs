@@ -39,7 +39,7 @@ pub(crate) struct PresentedToken {
 
 impl PresentedToken {
     /// Parses a token's ID and secret, sent from address `client_ip`.
-    pub(crate) fn read(id: &str, secret: &str, client_ip: Option<IpAddr>) -> Result<Self, Status> {
+    pub(crate) fn parse(id: &str, secret: &str, client_ip: Option<IpAddr>) -> Result<Self, Status> {
         let malformed =
             || Status::unauthenticated("the join token is malformed; make sure to copy all of it");
         let id = TokenId::parse(id).ok_or_else(malformed)?;
@@ -53,14 +53,14 @@ impl PresentedToken {
 pub(crate) struct JoinRequester {
     pub(crate) address: String,
     /// The requested node name; `None` for a coordinator.
-    pub(crate) asked: Option<NodeName>,
+    pub(crate) requested_name: Option<NodeName>,
 }
 
 impl JoinRequester {
-    pub(crate) fn of<T>(request: &Request<T>, requested_name: Option<NodeName>) -> Self {
-        let address = ConnectInfo::of(request)
+    pub(crate) fn from_request<T>(request: &Request<T>, requested_name: Option<NodeName>) -> Self {
+        let address = ConnectInfo::from_request(request)
             .map_or_else(String::new, |info| info.peer_addr.ip().to_canonical().to_string());
-        Self { address, asked: requested_name }
+        Self { address, requested_name }
     }
 }
 
@@ -93,7 +93,7 @@ impl JoinTokenVerifier {
     /// # Errors
     /// Fails if no token of this kind has this secret, or if the address has sent too many invalid
     /// tokens.
-    pub(crate) fn look(&self, presented: &PresentedToken) -> Result<Option<Token>, Status> {
+    pub(crate) fn find_spent(&self, presented: &PresentedToken) -> Result<Option<Token>, Status> {
         let auth_failures = &self.auth_failures;
         auth_failures.check(presented.client_ip, presented.id.as_str())?;
 
@@ -114,7 +114,7 @@ impl JoinTokenVerifier {
 
     /// Raises a rate-limited alarm for a token that is no longer usable, and returns the error for
     /// the caller.
-    pub(crate) fn alarm(&self, token: &Token, requester: JoinRequester) -> Status {
+    pub(crate) fn reject_with_alarm(&self, token: &Token, requester: JoinRequester) -> Status {
         if let Some(use_count) = self.alarms.record_use(&token.id, Instant::now()) {
             // Use a separate task, so that the alarm is committed even if the caller disconnects.
             drop(task::spawn(
@@ -127,7 +127,7 @@ impl JoinTokenVerifier {
 }
 
 fn unusable_reason(token: &Token) -> Option<&'static str> {
-    token.why_over(TimestampMs(wall_ms()))
+    token.invalid_reason(TimestampMs(wall_ms()))
 }
 
 async fn raise_alarm(
@@ -136,7 +136,7 @@ async fn raise_alarm(
     requester: JoinRequester,
     use_count: u32,
 ) {
-    let JoinRequester { address, asked: requested_name } = requester;
+    let JoinRequester { address, requested_name } = requester;
     tracing::warn!(
         token = token.id,
         why = unusable_reason(&token),
@@ -150,7 +150,7 @@ async fn raise_alarm(
     let command = RaiseTokenAlarm {
         id: token.id,
         secret_hash: token.hash,
-        asked: requested_name,
+        requested_name,
         address,
         times: use_count,
     };

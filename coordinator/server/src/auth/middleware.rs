@@ -25,7 +25,7 @@ use super::revocation::{self, StreamOwner};
 use super::split_prefix_body::SplitPrefixBody;
 use super::{audit_fields, credentials, request_peek};
 use crate::audit::pending_record::{AuditOutcome, PendingAuditRecord};
-use crate::rpc_policy::{CALLS, CallerKind, ROUTES, RequiredRole, RoleScope, RpcPolicy, find};
+use crate::rpc_policy::{CallerKind, ROUTES, RPCS, RequiredRole, RoleScope, RpcPolicy, find};
 use crate::{admission, http_error};
 
 /// Marks the response of an HTTP route that made a gRPC request, which has its own audit record.
@@ -34,12 +34,12 @@ pub(crate) struct AuditedAsRpc;
 
 /// Wraps the gRPC services so that each request is checked against its policy, and open requests
 /// end when the caller loses access.
-pub(crate) fn calls(ctx: &AuthContext, services: Router) -> Router {
+pub(crate) fn guard_services(ctx: &AuthContext, services: Router) -> Router {
     // Peer RPCs are served on a separate port. Route them here only so that the middleware can
     // reject them with an explanation.
-    let peer_rpcs = CALLS.iter().filter(|policy| policy.whom == CallerKind::Peers);
+    let peer_rpcs = RPCS.iter().filter(|policy| policy.callers == CallerKind::Peers);
     let services = peer_rpcs.fold(services, |services, policy| {
-        services.route(policy.call, any(async || StatusCode::NOT_FOUND))
+        services.route(policy.path, any(async || StatusCode::NOT_FOUND))
     });
     // Wrap the context in one `Arc`, so that each request increments one reference count instead of
     // one per field.
@@ -47,7 +47,7 @@ pub(crate) fn calls(ctx: &AuthContext, services: Router) -> Router {
 }
 
 /// Wraps an HTTP route so that each request is checked against its policy.
-pub(crate) fn route<S: Clone + Send + Sync + 'static>(
+pub(crate) fn guard_route<S: Clone + Send + Sync + 'static>(
     ctx: &AuthContext,
     path: &'static str,
     handler: MethodRouter<S>,
@@ -60,14 +60,14 @@ async fn guard_rpc(
     mut request: Request,
     next: Next,
 ) -> Response<Body> {
-    let Some(policy) = find(CALLS, request.uri().path()) else {
+    let Some(policy) = find(RPCS, request.uri().path()) else {
         // The client may be newer than this coordinator.
         return Status::unimplemented("this coordinator does not implement this RPC").into_http();
     };
 
     let started_at = Instant::now();
     let record_latency =
-        |code| ctx.counters.timings.answered(policy.name(), code, started_at.elapsed());
+        |code| ctx.counters.latency.record_request(policy.name(), code, started_at.elapsed());
     let admission_permit = match apply_admission_control(&ctx, policy, request.extensions()) {
         Ok(admission_permit) => admission_permit,
         Err(status) => {
@@ -76,9 +76,9 @@ async fn guard_rpc(
         }
     };
 
-    let mut audit_record = PendingAuditRecord::of(policy, &request, &ctx.audit);
-    request.extensions_mut().insert(audit_record.told.clone());
-    let caller = match policy.whom {
+    let mut audit_record = PendingAuditRecord::for_request(policy, &request, &ctx.audit);
+    request.extensions_mut().insert(audit_record.details.clone());
+    let caller = match policy.callers {
         CallerKind::Users(required) => {
             authorize_rpc_user(&ctx, policy, required, &mut request, &mut audit_record)
                 .await
@@ -95,13 +95,13 @@ async fn guard_rpc(
             Ok(StreamOwner::connection_owner(request.extensions())
                 .filter(|caller| caller.check(&ctx.replicated, wall_ms()).is_ok()))
         }
-        CallerKind::Newcomers | CallerKind::Everybody => Ok(None),
+        CallerKind::JoiningHosts | CallerKind::Everybody => Ok(None),
         CallerKind::Peers => Err(Status::permission_denied(
             "this RPC is only available to the cluster's coordinators, on the peer port",
         )),
     };
 
-    if policy.whom == CallerKind::Agents {
+    if policy.callers == CallerKind::Agents {
         request = request.map(|body| Body::new(SplitPrefixBody::new(body)));
     }
     let processing_permit = match (&admission_permit, &caller) {
@@ -111,7 +111,7 @@ async fn guard_rpc(
     // The processing permit is held until the response starts.
     let response = match caller.and_then(|caller| Ok((caller, processing_permit?))) {
         Ok((Some(caller), _processing_permit)) => {
-            revocation::follow(&ctx.replicated, caller, next.run(request)).await
+            revocation::run_until_revoked(&ctx.replicated, caller, next.run(request)).await
         }
         Ok((None, _processing_permit)) => next.run(request).await,
         Err(status) => status.into_http(),
@@ -119,7 +119,7 @@ async fn guard_rpc(
 
     let status = Status::from_header_map(response.headers());
     record_latency(status.map_or(Code::Ok, |status| status.code()));
-    audit_record.end(&ctx.audit, &AuditOutcome::for_grpc_response(response.headers()));
+    audit_record.finish(&ctx.audit, &AuditOutcome::for_grpc_response(response.headers()));
     response
 }
 
@@ -129,21 +129,23 @@ async fn guard_http_request(
     next: Next,
 ) -> Response<Body> {
     let Some(policy) = find(ROUTES, path) else {
-        return http_error::refuse(Status::permission_denied("access to this path is not allowed"));
+        return http_error::status_response(Status::permission_denied(
+            "access to this path is not allowed",
+        ));
     };
     let _admission_permit = match apply_admission_control(&ctx, policy, request.extensions()) {
         Ok(admission_permit) => admission_permit,
-        Err(status) => return http_error::refuse(status),
+        Err(status) => return http_error::status_response(status),
     };
 
-    let mut audit_record = PendingAuditRecord::of(policy, &request, &ctx.audit);
+    let mut audit_record = PendingAuditRecord::for_request(policy, &request, &ctx.audit);
     if let Some((prefix, _)) = path.split_once('{') {
         // Record the path parameter: the run or the log that was requested.
         audit_record.subject =
             request.uri().path().strip_prefix(prefix).unwrap_or_default().to_owned();
     }
 
-    let authz = match policy.whom {
+    let authz = match policy.callers {
         CallerKind::Everybody => Ok(None),
         CallerKind::Users(required) => {
             authorize_http_user(&ctx, required, &request, &mut audit_record).map(Some)
@@ -156,9 +158,9 @@ async fn guard_http_request(
             // Do not audit requests without credentials. The web UI sends them before login
             // and after its cookie expires.
             if credentials::credentials(request.headers()).is_ok() {
-                audit_record.end(&ctx.audit, &AuditOutcome::of(&status));
+                audit_record.finish(&ctx.audit, &AuditOutcome::for_status(&status));
             }
-            return http_error::refuse(status);
+            return http_error::status_response(status);
         }
     };
 
@@ -175,7 +177,7 @@ async fn guard_http_request(
         audit_record.user = principal.name;
         audit_record.token = principal.token;
     }
-    audit_record.end(&ctx.audit, &AuditOutcome::for_http_status(response.status()));
+    audit_record.finish(&ctx.audit, &AuditOutcome::for_http_status(response.status()));
     response
 }
 
@@ -202,8 +204,8 @@ fn apply_admission_control(
     policy: &RpcPolicy,
     extensions: &Extensions,
 ) -> Result<Option<FairPermit>, Status> {
-    let is_limited = match policy.whom {
-        CallerKind::Users(_) | CallerKind::Newcomers => true,
+    let is_limited = match policy.callers {
+        CallerKind::Users(_) | CallerKind::JoiningHosts => true,
         CallerKind::UsersAndAgents(_) => !is_agent(extensions),
         CallerKind::Everybody | CallerKind::Agents | CallerKind::Peers => false,
     };
@@ -212,12 +214,12 @@ fn apply_admission_control(
         return Ok(None);
     }
     // Only tests send requests without a peer address.
-    let Some(ip) = admission::address(extensions) else { return Ok(None) };
+    let Some(ip) = admission::client_ip(extensions) else { return Ok(None) };
 
-    if !policy.gives_back {
+    if !policy.is_exempt_from_memory_limit {
         ctx.admission.check_memory()?;
     }
-    if policy.is_long { Ok(None) } else { ctx.admission.enter(ip).map(Some) }
+    if policy.is_long_running { Ok(None) } else { ctx.admission.admit(ip).map(Some) }
 }
 
 /// Reads the whole request body, then acquires a processing permit. In the other order, a client
@@ -227,8 +229,8 @@ async fn read_body_and_acquire_permit(
     request: &mut Request,
 ) -> Result<OwnedSemaphorePermit, Status> {
     let body = std::mem::take(request.body_mut());
-    *request.body_mut() = request_peek::whole(body).await?;
-    ctx.admission.turn().await
+    *request.body_mut() = request_peek::buffer_body(body).await?;
+    ctx.admission.acquire_processing_permit().await
 }
 
 /// Authenticates and authorizes a user's gRPC request, peeking at its first message to find the
@@ -243,42 +245,44 @@ async fn authorize_rpc_user(
     let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let header = header.ok_or_else(authentication::missing_token_error)?;
     // Authenticate before reading any of the body.
-    let principal = authentication::admit(ctx, request.extensions(), header)?;
+    let principal =
+        authentication::authenticate_with_rate_limit(ctx, request.extensions(), header)?;
     audit_record.user.clone_from(&principal.name);
 
-    let mut scope = AuthzScope::Somewhere;
-    if policy.also.is_some()
+    let mut scope = AuthzScope::AnyProject;
+    if policy.conditional_role.is_some()
         || policy.subject_field > 0
         || !policy.audit_fields.is_empty()
         || matches!(required.scope, RoleScope::Project | RoleScope::ProjectOrAll(_))
     {
         let body = std::mem::take(request.body_mut());
-        let (message, body) = request_peek::message(body).await?;
+        let (message, body) = request_peek::peek_first_message(body).await?;
         *request.body_mut() = body;
 
         if policy.subject_field > 0 {
-            audit_record.subject = request_peek::text(&message, policy.subject_field)?.to_owned();
+            audit_record.subject =
+                request_peek::string_field(&message, policy.subject_field)?.to_owned();
         }
-        audit_record.asked = audit_fields::format_fields(&message, policy.audit_fields)?;
+        audit_record.request_fields = audit_fields::format_fields(&message, policy.audit_fields)?;
 
-        if let Some(conditional) = policy.also
+        if let Some(conditional) = policy.conditional_role
             && request_peek::is_set(&message, conditional.field)?
         {
-            required = conditional.need;
+            required = conditional.required;
         }
         scope = match required.scope {
             RoleScope::Project => {
-                AuthzScope::Project(parse_project(request_peek::text(&message, 1)?)?)
+                AuthzScope::Project(parse_project(request_peek::string_field(&message, 1)?)?)
             }
-            RoleScope::ProjectOrAll(field) => match request_peek::text(&message, field)? {
-                "" => AuthzScope::All,
+            RoleScope::ProjectOrAll(field) => match request_peek::string_field(&message, field)? {
+                "" => AuthzScope::AllProjects,
                 text => AuthzScope::Project(parse_project(text)?),
             },
-            RoleScope::All | RoleScope::Somewhere => scope,
+            RoleScope::AllProjects | RoleScope::AnyProject => scope,
         };
     }
-    if required.scope == RoleScope::All {
-        scope = AuthzScope::All;
+    if required.scope == RoleScope::AllProjects {
+        scope = AuthzScope::AllProjects;
     }
 
     authorize(ctx, principal.token, required, scope, audit_record).map(StreamOwner::User)
@@ -292,15 +296,16 @@ fn authorize_http_user(
     audit_record: &mut PendingAuditRecord,
 ) -> Result<AuthzContext, Status> {
     let header = credentials::credentials(request.headers())?;
-    let principal = authentication::admit(ctx, request.extensions(), &header)?;
+    let principal =
+        authentication::authenticate_with_rate_limit(ctx, request.extensions(), &header)?;
     audit_record.user = principal.name;
 
     let scope = match required.scope {
         RoleScope::Project | RoleScope::ProjectOrAll(_) => {
             AuthzScope::Project(parse_project(&project_parameter(request.uri())?)?)
         }
-        RoleScope::All => AuthzScope::All,
-        RoleScope::Somewhere => AuthzScope::Somewhere,
+        RoleScope::AllProjects => AuthzScope::AllProjects,
+        RoleScope::AnyProject => AuthzScope::AnyProject,
     };
     authorize(ctx, principal.token, required, scope, audit_record)
 }
@@ -318,9 +323,9 @@ fn authorize(
     }
     audit_record.token.clone_from(&token);
 
-    let authz = AuthzContext { token, role: required.role, place: scope };
-    authz.permit(&ctx.replicated.local_view().state)?;
-    audit_record.is_let_in = true;
+    let authz = AuthzContext { token, role: required.role, scope };
+    authz.authorize(&ctx.replicated.local_view().state)?;
+    audit_record.is_authorized = true;
     Ok(authz)
 }
 

@@ -13,24 +13,24 @@ use runyard_transport::limits::MESSAGE_BYTES_MAX;
 use tonic::Status;
 
 /// Length of the gRPC message prefix: a compression flag and the message length.
-pub(super) const PREFIX: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// Timeout for receiving the request; enough for the largest message on a slow link.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the first message (empty if there is none) and a body that replays the entire request.
-pub(super) async fn message(body: Body) -> Result<(Bytes, Body), Status> {
+pub(super) async fn peek_first_message(body: Body) -> Result<(Bytes, Body), Status> {
     read_message_with_timeout(body, BODY_TIMEOUT).await
 }
 
 /// Buffers the entire body of a unary request.
-pub(super) async fn whole(body: Body) -> Result<Body, Status> {
+pub(super) async fn buffer_body(body: Body) -> Result<Body, Status> {
     let timed_out = |_| {
         Status::deadline_exceeded(format!(
             "timed out after {BODY_TIMEOUT:?} waiting for the request body"
         ))
     };
-    let collect = Limited::new(body, PREFIX + MESSAGE_BYTES_MAX).collect();
+    let collect = Limited::new(body, PREFIX_BYTES + MESSAGE_BYTES_MAX).collect();
     let collected = tokio::time::timeout(BODY_TIMEOUT, collect).await.map_err(timed_out)?;
 
     collected.map(Body::new).map_err(|error| {
@@ -73,13 +73,13 @@ async fn read_first_message(mut body: Body) -> Result<(Bytes, Body), Status> {
     };
 
     let buffered = buffered.freeze();
-    let message = end.map_or_else(Bytes::new, |end| buffered.slice(PREFIX..end));
+    let message = end.map_or_else(Bytes::new, |end| buffered.slice(PREFIX_BYTES..end));
     Ok((message, Body::new(ReplayBody { buffered, rest: body })))
 }
 
 /// Returns the end offset of the first message, or `None` if its prefix is incomplete.
 fn message_end(buffered: &[u8]) -> Result<Option<usize>, Status> {
-    let Some((prefix, _)) = buffered.split_first_chunk::<PREFIX>() else { return Ok(None) };
+    let Some((prefix, _)) = buffered.split_first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
     let [compressed, length_bytes @ ..] = *prefix;
     if compressed != 0 {
         // No service accepts compressed messages, and a message that cannot be read cannot be
@@ -93,7 +93,7 @@ fn message_end(buffered: &[u8]) -> Result<Option<usize>, Status> {
             "the message is {length} bytes, over the limit of {MESSAGE_BYTES_MAX}"
         )));
     }
-    Ok(Some(PREFIX + length))
+    Ok(Some(PREFIX_BYTES + length))
 }
 
 /// A body that replays the bytes already read, then continues with the rest.
@@ -180,7 +180,7 @@ fn varint(message: &mut &[u8]) -> Result<u64, Status> {
 }
 
 /// Returns string field `number`, or an empty string if it is absent.
-pub(super) fn text(message: &[u8], number: u32) -> Result<&str, Status> {
+pub(super) fn string_field(message: &[u8], number: u32) -> Result<&str, Status> {
     match field(message, number)? {
         None => Ok(""),
         Some(ProtoFieldValue::Bytes(bytes)) => {
@@ -218,7 +218,7 @@ mod tests {
             ..LogsRequest::default()
         };
         let mut bytes = logs.encode_to_vec();
-        let read = |bytes: &[u8], number| text(bytes, number).expect("a text").to_owned();
+        let read = |bytes: &[u8], number| string_field(bytes, number).expect("a text").to_owned();
         assert_eq!((read(&bytes, 1), read(&bytes, 2)), ("vision".into(), "digits-1".into()));
         let is_set = |number| is_set(&bytes, number).expect("it can be read");
         assert_eq!((is_set(10), is_set(3), is_set(5)), (true, false, true));
@@ -237,7 +237,7 @@ mod tests {
         for bytes in
             [&whole[..whole.len() - 1], &[0x0b], &[0xff; 11], &[0x0a, 2, 0xff, 0xfe], &[8, 1]]
         {
-            let status = text(bytes, 1).expect_err("garbled");
+            let status = string_field(bytes, 1).expect_err("garbled");
             assert_eq!(status.code(), tonic::Code::InvalidArgument);
         }
     }
@@ -250,15 +250,16 @@ mod tests {
             let pieces: Vec<_> =
                 sent.chunks(piece).map(|part| Ok::<_, std::io::Error>(part.to_vec())).collect();
             let body = Body::from_stream(tokio_stream::iter(pieces));
-            let (first, body) = message(body).await.expect("a message");
+            let (first, body) = peek_first_message(body).await.expect("a message");
             assert_eq!(first, [7, 8, 9].as_slice());
             assert_eq!(body.collect().await.expect("whole").to_bytes(), sent);
         }
-        let (none, body) = message(Body::from(vec![0, 0])).await.expect("it ended early");
+        let (none, body) =
+            peek_first_message(Body::from(vec![0, 0])).await.expect("it ended early");
         assert!(none.is_empty());
         assert_eq!(body.collect().await.expect("whole").to_bytes(), [0, 0].as_slice());
         for bad in [vec![1, 0, 0, 0, 0], vec![0, 0xff, 0, 0, 0]] {
-            assert!(message(Body::from(bad)).await.is_err());
+            assert!(peek_first_message(Body::from(bad)).await.is_err());
         }
     }
 

@@ -48,7 +48,7 @@ impl StreamOwner {
     pub(crate) fn check(&self, replicated: &ReplicatedState, now_ms: u64) -> Result<(), Status> {
         let view = replicated.local_view();
         match self {
-            Self::User(authz) => authz.permit(&view.state),
+            Self::User(authz) => authz.authorize(&view.state),
             Self::Agent { node, fingerprint, not_after_ms } => {
                 // A certificate that had expired before the request started may still renew; the
                 // service decides that.
@@ -76,7 +76,7 @@ impl StreamOwner {
 }
 
 /// Runs `handler`, rechecking the caller's access until the response ends.
-pub(crate) async fn follow(
+pub(crate) async fn run_until_revoked(
     replicated: &ReplicatedState,
     caller: StreamOwner,
     handler: impl Future<Output = Response<Body>>,
@@ -193,9 +193,9 @@ mod tests {
         const PROMISED: Duration = Duration::from_secs(1);
         let stage = TestServer::new().await;
         let (replicated, caller) = (stage.ctx.replicated.clone(), StreamOwner::User(stage.pass()));
-        let mut unanswered = pin!(follow(&replicated, caller.clone(), pending()));
+        let mut unanswered = pin!(run_until_revoked(&replicated, caller.clone(), pending()));
         let silent = Body::from_stream(futures::stream::pending::<Result<Bytes, Infallible>>());
-        let mut silent = follow(&replicated, caller, ready(Response::new(silent))).await;
+        let mut silent = run_until_revoked(&replicated, caller, ready(Response::new(silent))).await;
         assert!(unanswered.as_mut().now_or_never().is_none(), "the call is open");
         assert!(silent.frame().now_or_never().is_none(), "the stream is open");
 

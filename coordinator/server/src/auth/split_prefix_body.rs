@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use axum::body::{Body, Bytes};
 use hyper::body::Frame;
 
-use super::request_peek::PREFIX;
+use super::request_peek::PREFIX_BYTES;
 
 /// A body that yields each message's prefix in a separate frame.
 ///
@@ -27,7 +27,13 @@ pub(super) struct SplitPrefixBody {
 
 impl SplitPrefixBody {
     pub(super) fn new(inner: Body) -> Self {
-        Self { inner, buffered: Bytes::new(), is_prefix: true, remaining_bytes: PREFIX, length: 0 }
+        Self {
+            inner,
+            buffered: Bytes::new(),
+            is_prefix: true,
+            remaining_bytes: PREFIX_BYTES,
+            length: 0,
+        }
     }
 
     /// Takes the buffered bytes up to the end of the current prefix or message.
@@ -42,7 +48,7 @@ impl SplitPrefixBody {
         }
         if self.remaining_bytes == 0 {
             self.is_prefix = !self.is_prefix || self.length == 0;
-            self.remaining_bytes = if self.is_prefix { PREFIX } else { self.length as usize };
+            self.remaining_bytes = if self.is_prefix { PREFIX_BYTES } else { self.length as usize };
         }
         piece
     }

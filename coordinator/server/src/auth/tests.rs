@@ -20,9 +20,7 @@ use tokio::sync::Mutex;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-use crate::rpc_policy::{
-    AuditField, CALLS, CallerKind, ROUTES, RequiredRole, RoleScope, RpcPolicy,
-};
+use crate::rpc_policy::{AuditField, CallerKind, ROUTES, RPCS, RequiredRole, RoleScope, RpcPolicy};
 use crate::startup::routes;
 use crate::testing::{HOST, TestServer};
 use crate::web;
@@ -35,10 +33,10 @@ fn pool() -> DescriptorPool {
 }
 
 fn method(rule: &RpcPolicy) -> MethodDescriptor {
-    let (service, name) = rule.call[1..].split_once('/').expect("a path of gRPC");
+    let (service, name) = rule.path[1..].split_once('/').expect("a path of gRPC");
     let service = pool().get_service_by_name(service).expect("a service");
     let found = service.methods().find(|method| method.name() == name);
-    found.unwrap_or_else(|| panic!("{} is no method", rule.call))
+    found.unwrap_or_else(|| panic!("{} is no method", rule.path))
 }
 
 #[test]
@@ -48,11 +46,11 @@ fn a21_access_rules_map_one_to_one_to_rpcs_and_routes() {
         .flat_map(|service| service.methods().collect::<Vec<_>>())
         .map(|method| format!("/{}/{}", method.parent_service().full_name(), method.name()))
         .collect();
-    let rows: BTreeSet<String> = CALLS.iter().map(|rule| rule.call.to_owned()).collect();
-    assert_eq!(rows.len(), CALLS.len(), "one row each");
+    let rows: BTreeSet<String> = RPCS.iter().map(|rule| rule.path.to_owned()).collect();
+    assert_eq!(rows.len(), RPCS.len(), "one row each");
     assert_eq!(methods, rows);
     let routes: BTreeSet<&str> = web::paths().into_iter().collect();
-    let rows: BTreeSet<&str> = ROUTES.iter().map(|rule| rule.call).collect();
+    let rows: BTreeSet<&str> = ROUTES.iter().map(|rule| rule.path).collect();
     assert_eq!(rows.len(), ROUTES.len(), "one row each");
     assert_eq!(routes, rows);
 }
@@ -60,24 +58,26 @@ fn a21_access_rules_map_one_to_one_to_rpcs_and_routes() {
 /// The middleware reads these fields by number.
 #[test]
 fn a21_access_rule_field_numbers_match_proto_definitions() {
-    for rule in CALLS {
+    for rule in RPCS {
         let input = method(rule).input();
-        let (CallerKind::Users(need) | CallerKind::UsersAndAgents(need)) = rule.whom else {
+        let (CallerKind::Users(need) | CallerKind::UsersAndAgents(need)) = rule.callers else {
             continue;
         };
-        for need in [Some(need), rule.also.map(|also| also.need)].into_iter().flatten() {
+        for need in
+            [Some(need), rule.conditional_role.map(|also| also.required)].into_iter().flatten()
+        {
             let number = match need.scope {
                 RoleScope::Project => 1,
                 RoleScope::ProjectOrAll(number) => number,
-                RoleScope::All | RoleScope::Somewhere => continue,
+                RoleScope::AllProjects | RoleScope::AnyProject => continue,
             };
             let field = input.get_field(number).expect("a field");
-            assert_eq!((field.name(), field.kind()), ("project", Kind::String), "{}", rule.call);
+            assert_eq!((field.name(), field.kind()), ("project", Kind::String), "{}", rule.path);
             assert!(!field.is_list());
         }
         if rule.subject_field > 0 {
             let field = input.get_field(rule.subject_field).expect("a field");
-            assert_eq!((field.kind(), field.is_list()), (Kind::String, false), "{}", rule.call);
+            assert_eq!((field.kind(), field.is_list()), (Kind::String, false), "{}", rule.path);
         }
         for tell in rule.audit_fields {
             let (number, is_it): (u32, fn(Kind) -> bool) = match *tell {
@@ -91,23 +91,23 @@ fn a21_access_rule_field_numbers_match_proto_definitions() {
                 }
             };
             let field = input.get_field(number).expect("a field");
-            assert!(is_it(field.kind()), "{} of {}", field.name(), rule.call);
+            assert!(is_it(field.kind()), "{} of {}", field.name(), rule.path);
             if let AuditField::Text(_, word)
             | AuditField::Number(_, word)
             | AuditField::Flag(_, word) = tell
             {
-                assert_eq!(field.name(), *word, "{}", rule.call);
+                assert_eq!(field.name(), *word, "{}", rule.path);
             }
         }
-        if let Some(also) = rule.also {
+        if let Some(also) = rule.conditional_role {
             let field = input.get_field(also.field).expect("a field");
-            assert!(also.words.contains(field.name()), "{} of {}", field.name(), rule.call);
+            assert!(also.condition.contains(field.name()), "{} of {}", field.name(), rule.path);
         }
         // A request has a `project` field exactly if its policy is project-scoped, so none is
         // authorized without regard to its project.
         let has_project = input.get_field_by_name("project").is_some();
-        let looks = !matches!(need.scope, RoleScope::All | RoleScope::Somewhere);
-        assert_eq!(has_project, looks, "{}", rule.call);
+        let looks = !matches!(need.scope, RoleScope::AllProjects | RoleScope::AnyProject);
+        assert_eq!(has_project, looks, "{}", rule.path);
     }
 }
 
@@ -166,7 +166,7 @@ impl AccessFixture {
         if message.descriptor().get_field_by_name("project").is_some() {
             message.set_field_by_name("project", Value::String(place.to_owned()));
         }
-        if let Some(set) = rule.also.filter(|_| also) {
+        if let Some(set) = rule.conditional_role.filter(|_| also) {
             let field = message.descriptor().get_field(set.field).expect("a field");
             let value = if field.kind() == Kind::Bool {
                 Value::Bool(true)
@@ -175,7 +175,7 @@ impl AccessFixture {
             };
             message.set_field(&field, value);
         }
-        code(&self.send(rule.call, &message, token, None).await)
+        code(&self.send(rule.path, &message, token, None).await)
     }
 
     /// Sends a gRPC request. `info` describes its connection.
@@ -202,7 +202,7 @@ impl AccessFixture {
     }
 
     async fn visit(&self, rule: &RpcPolicy, place: &str, token: Option<&str>) -> u16 {
-        let path = rule.call.replace("{*target}", "x-1").replace(['{', '}'], "");
+        let path = rule.path.replace("{*target}", "x-1").replace(['{', '}'], "");
         let mut request = Request::get(format!("{path}?project={place}")).header("host", HOST);
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));
@@ -222,7 +222,7 @@ impl AccessFixture {
                 vec![(below, OWN), (below, ""), (Some(Role::Admin), OTHER)],
                 vec![(Some(role), OWN), (Some(role), ""), (Some(Role::Admin), OWN)],
             ),
-            (RoleScope::Somewhere, _) => {
+            (RoleScope::AnyProject, _) => {
                 (vec![(None, "")], vec![(Some(role), OWN), (Some(role), "")])
             }
             _ => (
@@ -246,13 +246,13 @@ async fn a21_each_rpc_requires_its_role_in_the_target_project() {
     let world = AccessFixture::new().await;
     let admin = world.stage.token.clone();
     let mut asked = 0;
-    for rule in CALLS {
-        let (CallerKind::Users(need) | CallerKind::UsersAndAgents(need)) = rule.whom else {
+    for rule in RPCS {
+        let (CallerKind::Users(need) | CallerKind::UsersAndAgents(need)) = rule.callers else {
             // No user token grants access to RPCs for other kinds of caller. `non_users` tests who
             // may call them.
-            if rule.whom != CallerKind::Newcomers {
+            if rule.callers != CallerKind::JoiningHosts {
                 let code = world.call(rule, "", false, Some(&admin)).await;
-                assert!(is_refused(code), "{code:?}: {}", rule.call);
+                assert!(is_refused(code), "{code:?}: {}", rule.path);
             }
             continue;
         };
@@ -260,7 +260,7 @@ async fn a21_each_rpc_requires_its_role_in_the_target_project() {
             world.call(rule, OWN, false, None).await,
             Code::Unauthenticated,
             "{}",
-            rule.call
+            rule.path
         );
         let unknown = UserToken::generate().expose();
         assert_eq!(world.call(rule, OWN, false, Some(&unknown)).await, Code::Unauthenticated);
@@ -268,7 +268,7 @@ async fn a21_each_rpc_requires_its_role_in_the_target_project() {
         if let RoleScope::ProjectOrAll(_) = need.scope {
             cases.push((need, "", false));
         }
-        cases.extend(rule.also.map(|also| (also.need, OWN, true)));
+        cases.extend(rule.conditional_role.map(|also| (also.required, OWN, true)));
         for (need, place, also) in cases {
             let (refused, allowed) = AccessFixture::people(need, !place.is_empty());
             for (role, held) in refused {
@@ -278,7 +278,7 @@ async fn a21_each_rpc_requires_its_role_in_the_target_project() {
                     code,
                     Code::PermissionDenied,
                     "{} {need:?} by {role:?} in `{held}`",
-                    rule.call
+                    rule.path
                 );
                 asked += 1;
             }
@@ -288,7 +288,7 @@ async fn a21_each_rpc_requires_its_role_in_the_target_project() {
                 assert!(
                     !is_refused(code),
                     "{code:?}: {} {need:?} by {role:?} in `{held}`",
-                    rule.call
+                    rule.path
                 );
                 asked += 1;
             }
@@ -301,17 +301,17 @@ async fn a21_each_rpc_requires_its_role_in_the_target_project() {
 async fn a21_each_http_route_requires_its_role_in_the_target_project() {
     let world = AccessFixture::new().await;
     for rule in ROUTES {
-        let CallerKind::Users(need) = rule.whom else {
-            assert_eq!(rule.whom, CallerKind::Everybody, "{}", rule.call);
-            assert_ne!(world.visit(rule, OWN, None).await, 401, "{}", rule.call);
+        let CallerKind::Users(need) = rule.callers else {
+            assert_eq!(rule.callers, CallerKind::Everybody, "{}", rule.path);
+            assert_ne!(world.visit(rule, OWN, None).await, 401, "{}", rule.path);
             continue;
         };
-        assert_eq!(world.visit(rule, OWN, None).await, 401, "{}", rule.call);
+        assert_eq!(world.visit(rule, OWN, None).await, 401, "{}", rule.path);
         let (refused, allowed) = AccessFixture::people(need, true);
         for (role, held) in refused {
             let token = world.token(role, held).await;
             let status = world.visit(rule, OWN, Some(&token)).await;
-            assert_eq!(status, 403, "{} by {role:?} in `{held}`", rule.call);
+            assert_eq!(status, 403, "{} by {role:?} in `{held}`", rule.path);
         }
         for (role, held) in allowed {
             let token = world.token(role, held).await;
@@ -319,7 +319,7 @@ async fn a21_each_http_route_requires_its_role_in_the_target_project() {
             assert!(
                 ![401, 403].contains(&status),
                 "{status}: {} by {role:?} in `{held}`",
-                rule.call
+                rule.path
             );
         }
     }
@@ -363,20 +363,20 @@ fn printed() -> String {
     let place = |scope: RoleScope| match scope {
         RoleScope::Project => "the project",
         RoleScope::ProjectOrAll(_) => "the given project, or all projects if none is given",
-        RoleScope::All => "all projects",
-        RoleScope::Somewhere => "any project",
+        RoleScope::AllProjects => "all projects",
+        RoleScope::AnyProject => "any project",
     };
     let need = |need: RequiredRole| match need.role {
         Some(role) => (role.as_str().to_owned(), place(need.scope)),
         None => ("any user".to_owned(), ""),
     };
     let mut text = String::new();
-    for (title, rules) in [("Method", CALLS), ("Route", ROUTES)] {
+    for (title, rules) in [("Method", RPCS), ("Route", ROUTES)] {
         text += &format!("\n| {title} | Requires | Scope | Audited |\n|---|---|---|---|\n");
         for rule in rules {
-            let (role, place) = match rule.whom {
+            let (role, place) = match rule.callers {
                 CallerKind::Everybody => ("nothing".to_owned(), ""),
-                CallerKind::Newcomers => ("a join token".to_owned(), ""),
+                CallerKind::JoiningHosts => ("a join token".to_owned(), ""),
                 CallerKind::Agents => ("an agent's certificate".to_owned(), ""),
                 CallerKind::Peers => ("a coordinator's certificate".to_owned(), ""),
                 CallerKind::Users(one) => need(one),
@@ -387,10 +387,13 @@ fn printed() -> String {
             };
             let noted = if rule.is_audited { "yes" } else { "" };
             text += &format!("| `{}` | {role} | {place} | {noted} |\n", rule.name());
-            if let Some(also) = rule.also {
-                let (role, place) = need(also.need);
-                text +=
-                    &format!("| `{}` {} | {role} | {place} | {noted} |\n", rule.name(), also.words);
+            if let Some(also) = rule.conditional_role {
+                let (role, place) = need(also.required);
+                text += &format!(
+                    "| `{}` {} | {role} | {place} | {noted} |\n",
+                    rule.name(),
+                    also.condition
+                );
             }
         }
     }
@@ -399,7 +402,7 @@ fn printed() -> String {
     for policy in crate::mlflow_policy::MLFLOW_CALLS {
         let [stages, noted] =
             [policy.allows_stages, policy.rule.is_audited].map(|is| if is { "yes" } else { "" });
-        let (call, role) = (policy.rule.call, policy.role.as_str());
+        let (call, role) = (policy.rule.path, policy.role.as_str());
         text += &format!("| `{call}` | {role} | {stages} | {noted} |\n");
     }
     text + "\n"

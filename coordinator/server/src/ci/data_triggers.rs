@@ -9,7 +9,7 @@ use runyard_proto::v1::SubmitRequest;
 use runyard_replication::ProposalError;
 use runyard_state::entity::{DataFiring, DataTriggerKey, Role, RunTemplate, TriggerOwner};
 use runyard_state::{Command, DataTriggerChange, IdempotencyKey, RefuseFiring, SubmitRun};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_transport::task::blocking;
 use runyard_types::{Digest, Uid, encode};
 use tokio::time::{Instant, sleep};
@@ -88,7 +88,7 @@ async fn fire(
 
     let is_temporary =
         matches!(failure.code(), Code::Unavailable | Code::ResourceExhausted | Code::Internal);
-    let reason = shortened(failure.message(), REASON_BYTES_MAX);
+    let reason = truncate_with_ellipsis(failure.message(), REASON_BYTES_MAX);
     if is_temporary && delay_reason == Some(reason.as_str()) {
         return;
     }
@@ -136,7 +136,7 @@ async fn submit(
         ))
     })?;
     check_earlier_sweeps(&ctx.history_context(), project, &validated.pipeline).await?;
-    storage_quota::check_stored(&ctx.replicated, &ctx.store, project)?;
+    storage_quota::check_storage_quota(&ctx.replicated, &ctx.store, project)?;
 
     let idempotency = IdempotencyKey {
         principal: template.principal.clone(),

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use runyard_consensus::{PeerId, RaftRole, RaftStatus as PeerStatus};
-use runyard_leader::membership::allows_two;
+use runyard_leader::membership::allows_two_voters;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::peer::RenewRequest;
 use runyard_proto::v1::PeerView;
-use runyard_replication::{OFF_MS_MAX, ReplicatedState, describe_skew};
+use runyard_replication::{ReplicatedState, SKEW_MS_MAX, describe_skew};
 use runyard_state::entity::Peer;
 use runyard_state::{Command, RemovePeer, STATE_VERSION, State};
 use runyard_support::{VERSION, wall_ms};
@@ -37,7 +37,7 @@ const NOT_STARTED: &str = "it joined but never started: start it with the second
      with `runyard cluster remove`";
 
 /// Parses a coordinator ID, as listed by `cluster status`.
-pub(crate) fn peer_id(text: &str) -> Result<u64, Status> {
+pub(crate) fn parse_peer_id(text: &str) -> Result<u64, Status> {
     u64::from_str_radix(text, 16).map_err(|_| {
         Status::invalid_argument(format!(
             "invalid coordinator ID `{text}`; list coordinators with `runyard cluster status`"
@@ -47,9 +47,9 @@ pub(crate) fn peer_id(text: &str) -> Result<u64, Status> {
 
 /// Returns whether `peer` is this leader or has been heard from recently. A new leader may not know
 /// that yet.
-pub(super) fn is_heard(ctx: &ClusterContext, peer: u64) -> bool {
+pub(super) fn is_reachable(ctx: &ClusterContext, peer: u64) -> bool {
     let clocks = ctx.replicated.clocks();
-    peer == ctx.group.peer || clocks.silence_ms(peer, clocks.now()) <= SILENCE_THRESHOLD_MS
+    peer == ctx.identity.peer || clocks.silence_ms(peer, clocks.now()) <= SILENCE_THRESHOLD_MS
 }
 
 /// Returns how long `peer` has been silent, if messages from it are overdue.
@@ -102,7 +102,8 @@ fn waiting_learner(
     let mut reachable = members.learners.iter().filter(is_reachable);
     let first = reachable.next()?;
     let second = reachable.next();
-    let must_wait = members.voters.len() == 1 && second.is_none() && !allows_two(state, members);
+    let must_wait =
+        members.voters.len() == 1 && second.is_none() && !allows_two_voters(state, members);
     must_wait.then_some(*first)
 }
 
@@ -113,25 +114,25 @@ fn recent_healths(
 ) -> BTreeMap<u64, PeerHealth> {
     let now = Instant::now();
     let health_of = |id: u64| {
-        if id == ctx.group.peer {
-            Some(PeerHealth::own(&ctx.replicated.status(), &ctx.disks))
+        if id == ctx.identity.peer {
+            Some(PeerHealth::local(&ctx.replicated.status(), &ctx.disks))
         } else {
-            ctx.links.as_ref()?.told().of(id, now)
+            ctx.peer_transport.as_ref()?.peer_health().health_of(id, now)
         }
     };
     peers.filter_map(|id| Some((id, health_of(id)?))).collect()
 }
 
 /// Returns the status of every coordinator that has ever been in the cluster, ordered by ID.
-pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
+pub(crate) fn peer_views(ctx: &ClusterContext) -> Vec<PeerView> {
     let view = ctx.replicated.local_view();
     let status = ctx.replicated.status();
     let clocks = ctx.replicated.clocks();
     let wall_time = TimestampMs(wall_ms());
-    let offsets = clocks.offsets(ctx.group.peer, clocks.now());
+    let offsets = clocks.offsets(ctx.identity.peer, clocks.now());
     let mut peers = view.state.peers.clone();
-    if !peers.contains_key(&ctx.group.peer) {
-        peers.insert_mut(ctx.group.peer, standalone_peer(&ctx.group));
+    if !peers.contains_key(&ctx.identity.peer) {
+        peers.insert_mut(ctx.identity.peer, standalone_peer(&ctx.identity));
     }
 
     let remaining = peers.iter().filter(|(_, peer)| !peer.removed);
@@ -144,25 +145,26 @@ pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
         let should_be_running = !peer.removed && peer.halted_at == 0;
         should_be_running.then(|| silence_ms(&ctx.replicated, &status, id)).flatten()
     };
-    let role_of = |id: u64, peer: &Peer| match (peer.removed, status.members.has(PeerId(id))) {
+    let role_of = |id: u64, peer: &Peer| match (peer.removed, status.members.contains(PeerId(id))) {
         // Its vote may still be needed, and an operator who saw `removed` might stop it.
         (true, true) => "leaving",
         (true, false) => "removed",
         (false, _) if peer.halted_at > 0 => "halted",
         (false, false) => "joining",
         (false, true) if status.leader == Some(PeerId(id)) => "leader",
-        (false, true) if status.members.deciding().contains(&id) => "voter",
+        (false, true) if status.members.quorum_voters().contains(&id) => "voter",
         (false, true) => "learner",
     };
-    let is_rolled_back =
-        |id| ctx.links.as_ref().is_some_and(|transport| transport.heard().is_behind(id));
+    let is_rolled_back = |id| {
+        ctx.peer_transport.as_ref().is_some_and(|transport| transport.peer_progress().is_behind(id))
+    };
     let has_certificate_time_error =
-        |id| ctx.links.as_ref().is_some_and(|transport| transport.is_untimely(id));
+        |id| ctx.peer_transport.as_ref().is_some_and(|transport| transport.has_cert_time_error(id));
     // Ignore a replacement whose token expired unused.
     let replacement_of = |peer: &Peer| {
         let replacement = peer.replacement.clone()?;
         let token = view.state.tokens.get(&replacement.token);
-        let may_join = token.is_some_and(|token| token.why_over(wall_time).is_none());
+        let may_join = token.is_some_and(|token| token.invalid_reason(wall_time).is_none());
         (replacement.by.is_some() || may_join).then_some(replacement)
     };
 
@@ -269,7 +271,7 @@ fn describe_problems(
         );
     }
 
-    let clock_problem = (skew_ms.abs() > OFF_MS_MAX).then(|| {
+    let clock_problem = (skew_ms.abs() > SKEW_MS_MAX).then(|| {
         format!(
             "its clock is {}: if a majority agrees on the time, it will not lead until this is fixed; check \
              NTP on its host",
@@ -323,16 +325,16 @@ pub(crate) async fn remove(
     allow_two_voters: bool,
     principal: String,
 ) -> Result<(), Status> {
-    let peer = peer_id(id)?;
+    let peer = parse_peer_id(id)?;
     let command = Command::RemovePeer(RemovePeer { peer, principal: principal.clone() });
-    if peer == ctx.group.peer {
+    if peer == ctx.identity.peer {
         // Only the leader can tell when a removal is complete, so transfer leadership first.
         let members = ctx.replicated.status().members;
-        if members.voters.len() < 2 && members.learners.iter().any(|id| is_heard(ctx, *id)) {
+        if members.voters.len() < 2 && members.learners.iter().any(|id| is_reachable(ctx, *id)) {
             // Marking the only voter as removed causes a learner to be promoted.
             ctx.replicated.propose(command).await.map_err(status)?;
         } else {
-            transfer(ctx, &format!("{peer:016x}"), "")?;
+            transfer_leadership(ctx, &format!("{peer:016x}"), "")?;
         }
         return Err(Status::unavailable(
             "another coordinator must become the leader before this one can be removed; try again",
@@ -349,7 +351,7 @@ pub(crate) async fn remove(
     ctx.replicated.propose(command).await.map_err(status)?;
 
     let removal = async {
-        while ctx.replicated.status().members.has(PeerId(peer)) {
+        while ctx.replicated.status().members.contains(PeerId(peer)) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
@@ -361,22 +363,26 @@ pub(crate) async fn remove(
 }
 
 /// Transfers leadership to coordinator `to`, or away from `from` if `to` is empty. Idempotent.
-pub(crate) fn transfer(ctx: &ClusterContext, from: &str, to: &str) -> Result<(), Status> {
+pub(crate) fn transfer_leadership(
+    ctx: &ClusterContext,
+    from: &str,
+    to: &str,
+) -> Result<(), Status> {
     if !to.is_empty() {
-        return transfer_to(ctx, peer_id(to)?);
+        return transfer_to(ctx, parse_peer_id(to)?);
     }
     if ctx.replicated.status().members.voters.len() < 2 {
         return Err(Status::failed_precondition("no other coordinator can become the leader"));
     }
-    if from != format!("{:016x}", ctx.group.peer) {
+    if from != format!("{:016x}", ctx.identity.peer) {
         return Ok(());
     }
-    ctx.replicated.consensus().hand_over();
+    ctx.replicated.consensus().transfer_leadership();
     Ok(())
 }
 
 fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
-    if peer == ctx.group.peer {
+    if peer == ctx.identity.peer {
         return Ok(());
     }
 
@@ -386,7 +392,7 @@ fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
             "cannot transfer leadership to coordinator {id} now: {reason}"
         ))
     };
-    match views(ctx).into_iter().find(|view| view.id == id) {
+    match peer_views(ctx).into_iter().find(|view| view.id == id) {
         None => Err(peer_not_found(&id)),
         Some(view) if view.role != "voter" => {
             Err(refused(&format!("it is not a voter (role: {})", view.role)))
@@ -401,9 +407,9 @@ fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
 
 /// Asks a coordinator to renew its certificates. Returns their new expiry time.
 pub(crate) async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result<u64, Status> {
-    let peer = peer_id(id)?;
-    if peer == ctx.group.peer {
-        return ctx.group.certificates.renew().await.map_err(|reason| {
+    let peer = parse_peer_id(id)?;
+    if peer == ctx.identity.peer {
+        return ctx.identity.certificates.renew().await.map_err(|reason| {
             Status::failed_precondition(format!(
                 "failed to renew the certificates of coordinator {id}: {reason}"
             ))
@@ -415,7 +421,7 @@ pub(crate) async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result
         return Err(peer_not_found(id));
     }
 
-    let mut client = ctx.links.as_ref().ok_or_else(|| peer_not_found(id))?.client(peer)?;
+    let mut client = ctx.peer_transport.as_ref().ok_or_else(|| peer_not_found(id))?.client(peer)?;
     let response = tokio::time::timeout(RENEWAL_TIMEOUT, client.renew(RenewRequest {})).await;
     let response =
         response.unwrap_or_else(|_| Err(Status::deadline_exceeded("it is not responding")));
@@ -454,10 +460,10 @@ mod tests {
     #[tokio::test]
     async fn standalone_coordinator_is_listed_as_leader_without_quorum_warning() {
         let ctx = TestServer::new().await.ctx;
-        let listed = views(&ctx.cluster_context());
+        let listed = peer_views(&ctx.cluster_context());
         let [own] = listed.as_slice() else { panic!("{listed:?}") };
         assert_eq!((own.role.as_str(), own.trouble.as_str()), ("leader", ""));
-        assert_eq!((&own.addresses, own.behind), (&ctx.group.addresses, Some(0)));
+        assert_eq!((&own.addresses, own.behind), (&ctx.identity.addresses, Some(0)));
         assert_eq!(quorum_loss_message(&ctx.replicated), None);
     }
 
@@ -474,16 +480,17 @@ mod tests {
         let ahead = ca.issue_peer(2, now + Duration::from_secs(3 * 86_400)).expect("issued");
         let any = "127.0.0.1:0".parse().expect("an address");
         let other = listen(any, Audience::Peers, &ahead).await.expect("a port");
-        let own = LocalPeer { group: 7, generation: 1, peer: 1, address: String::new() };
+        let own = LocalPeer { cluster_id: 7, generation: 1, peer: 1, address: String::new() };
         let links = PeerTransport::new(own, ca.issue_peer(1, now).expect("issued"), home.path());
         links.attach(&ctx.replicated, &ctx.disks);
-        links.book().note(2, &other.local_addr().to_string());
-        ctx.links = Some(links.clone());
+        links.address_book().record_address(2, &other.local_addr().to_string());
+        ctx.peer_transport = Some(links.clone());
         let trouble = until("it to be silent for a reason", || {
             let (to, bytes) = (PeerId(2), Vec::new());
-            links.send(OutboundMessage { to, bytes, names_snapshot: false, brings_entries: false });
-            let other =
-                views(&ctx.cluster_context()).into_iter().find(|peer| peer.role != "leader")?;
+            links.send(OutboundMessage { to, bytes, offers_snapshot: false, is_append: false });
+            let other = peer_views(&ctx.cluster_context())
+                .into_iter()
+                .find(|peer| peer.role != "leader")?;
             Some(other.trouble).filter(|trouble| trouble.contains("certificate"))
         });
         let trouble = trouble.await;

@@ -29,7 +29,7 @@ pub(crate) async fn announce(
     cluster: Arc<ClusterIdentity>,
     stop: CancellationToken,
 ) {
-    let local_peer = transport.own().clone();
+    let local_peer = transport.local_peer().clone();
     let addresses = cluster.addresses.clone();
     let version = VERSION.to_owned();
     let mut changes = replicated.watch();
@@ -38,7 +38,9 @@ pub(crate) async fn announce(
         changes.mark_unchanged();
         let view = replicated.local_view();
         let members = replicated.status().members;
-        transport.book().take(view.state.peers.iter(), |peer| members.has(PeerId(peer)));
+        transport
+            .address_book()
+            .update_from_peers(view.state.peers.iter(), |peer| members.contains(PeerId(peer)));
 
         let recorded = view.state.peers.get(&local_peer.peer);
         if recorded.is_some_and(|recorded| recorded.removed) {
@@ -94,15 +96,15 @@ async fn wait_for_removal(
     replicated: &ReplicatedState,
     stop: &CancellationToken,
 ) {
-    while !has_left(replicated, transport.own().peer) {
+    while !has_left(replicated, transport.local_peer().peer) {
         tokio::select! {
             // All branches are cancel-safe.
             () = stop.cancelled() => return,
-            () = transport.left().cancelled() => return,
+            () = transport.removed().cancelled() => return,
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
         }
     }
-    transport.note_left();
+    transport.record_removal();
 }
 
 /// Delivers the announcement to the leader: proposes it locally, and otherwise tries each peer in
@@ -119,7 +121,7 @@ async fn send_announcement(
     }
 
     let announcement = Announcement { address, addresses, version, state_version };
-    for (peer, address) in transport.book().all() {
+    for (peer, address) in transport.address_book().entries() {
         if peer == local_id {
             continue;
         }

@@ -62,7 +62,7 @@ async fn adopt_updates(
     let state = Arc::clone(&replicated.local_view().state);
     let sealing_key =
         cluster.encryption_key_for_state(&state).map_err(|error| error_chain(&error))?;
-    let newer_cas = current_cas.newer(&state, dir, &cluster.id, &sealing_key);
+    let newer_cas = current_cas.adopt_newer(&state, dir, &cluster.id, &sealing_key);
     match newer_cas.map_err(|error| error_chain(&error))? {
         Some(newer_cas) => cluster.authorities.store(Arc::new(newer_cas)),
         None if are_certificates_current => return Ok(()),
@@ -87,7 +87,7 @@ mod tests {
     use runyard_transport::CaPin;
     use runyard_transport::ca::Ca;
 
-    use crate::controllers::agent_certificates::{NEXT_AGENTS, pass};
+    use crate::controllers::agent_certificates::{BATCH_INTERVAL, pass};
     use crate::testing::TestServer;
 
     /// Produces the state at each step of a CA rotation.
@@ -109,13 +109,13 @@ mod tests {
         fn state(&self, revision: u64) -> State {
             let sealed = |ca: &Ca| entity::StoredCa {
                 certificates: ca.to_pem(),
-                key: Ciphertext(self.key.seal("group", ca.key_der()).expect("sealed")),
+                key: Ciphertext(self.key.encrypt("group", ca.key_der()).expect("sealed")),
             };
             let (old, new) = (sealed(&self.old), sealed(&self.new));
             let authorities = match revision {
-                1 => entity::CaBundle { revision, shown: old, next: Some(new), last: None },
-                2 => entity::CaBundle { revision, shown: new, next: None, last: Some(old) },
-                _ => entity::CaBundle { revision, shown: new, next: None, last: None },
+                1 => entity::CaBundle { revision, active: old, next: Some(new), previous: None },
+                2 => entity::CaBundle { revision, active: new, next: None, previous: Some(old) },
+                _ => entity::CaBundle { revision, active: new, next: None, previous: None },
             };
             let mut state = State::default();
             state.authorities = Some(authorities.into());
@@ -128,13 +128,13 @@ mod tests {
         let rotation = CaRotationFixture::new();
         let (old, new) = (rotation.old.pin(), rotation.new.pin());
         let (folder, key) = (tempfile::tempdir().expect("a folder"), &rotation.key);
-        let kept = || CaSet::kept(folder.path(), made(), "group", key).expect("read");
+        let kept = || CaSet::load(folder.path(), made(), "group", key).expect("read");
         let steps: [(CaPin, CaPin, usize); 3] = [(old, new, 2), (new, new, 2), (new, new, 1)];
         for (revision, (shown, signs, trusted)) in (1..).zip(steps) {
             let state = rotation.state(revision);
-            let newer = kept().newer(&state, folder.path(), "group", key).expect("it opens");
+            let newer = kept().adopt_newer(&state, folder.path(), "group", key).expect("it opens");
             for held in [newer.expect("it is newer"), kept()] {
-                let pins = (held.shown.pin(), held.newest().pin(), held.all().count());
+                let pins = (held.current.pin(), held.newest().pin(), held.trusted().count());
                 assert_eq!(pins, (shown, signs, trusted));
             }
         }
@@ -142,12 +142,12 @@ mod tests {
         // already adopted.
         for revision in 1..=3 {
             let state = rotation.state(revision);
-            let older = kept().newer(&state, folder.path(), "group", key).expect("it opens");
+            let older = kept().adopt_newer(&state, folder.path(), "group", key).expect("it opens");
             assert!(older.is_none(), "{revision}");
         }
         let other = EncryptionKey::generate().expect("random bytes");
-        let refused = CaSet::kept(folder.path(), made(), "group", &other).err();
-        assert!(matches!(refused, Some(CaSetError::Sealed)), "{refused:?}");
+        let refused = CaSet::load(folder.path(), made(), "group", &other).err();
+        assert!(matches!(refused, Some(CaSetError::CannotDecrypt)), "{refused:?}");
     }
 
     #[tokio::test]
@@ -157,6 +157,6 @@ mod tests {
         let again = pass(stage.ctx.controller_context()).await.expect("it leads");
         // Under the old CAs no agent looks outdated, so the next pass would otherwise be scheduled
         // late.
-        assert!(matches!(again, Requeue::After(pause) if pause == NEXT_AGENTS));
+        assert!(matches!(again, Requeue::After(pause) if pause == BATCH_INTERVAL));
     }
 }

@@ -25,7 +25,7 @@ pub(crate) async fn follow(store: Arc<BlobStore>, stop: CancellationToken) {
     loop {
         let started_at = Instant::now();
         let store = Arc::clone(&store);
-        let result = blocking(move || store.look()).await;
+        let result = blocking(move || store.index_new_packs()).await;
         let pause = pause(started_at.elapsed(), is_first_scan);
 
         match result {

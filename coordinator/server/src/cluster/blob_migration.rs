@@ -21,8 +21,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use runyard_blobs::store::CopyProgress;
-use runyard_datadir::blob_dir::is_same;
-use runyard_datadir::shared_blob_dir::{SharedDirSetup, moved};
+use runyard_datadir::blob_dir::is_same_location;
+use runyard_datadir::shared_blob_dir::{SharedDirSetup, migrated_dir};
 use runyard_proto::v1::MoveBlobsResponse;
 use runyard_state::{Command, RecordBlobMove, State};
 use runyard_transport::task;
@@ -43,7 +43,7 @@ const PEER_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// The state of this coordinator's blob migration, if one is in progress.
 #[derive(Debug)]
 pub(crate) struct BlobMigration {
-    home: PathBuf,
+    data_dir: PathBuf,
     /// The address on which the coordinator will listen for peers after the migration.
     peer_listen: SocketAddr,
     /// Cancelling this stops the coordinator.
@@ -68,7 +68,7 @@ struct MigrationProgress {
 impl BlobMigration {
     pub(crate) fn new(home: PathBuf, peer_listen: SocketAddr, stop: CancellationToken) -> Self {
         Self {
-            home,
+            data_dir: home,
             peer_listen,
             stop,
             started_at: Instant::now(),
@@ -85,7 +85,7 @@ impl BlobMigration {
 
     /// Records that startup failed to copy the remainder. `startup_failure` holds the target and the error,
     /// which the next migration request receives.
-    pub(crate) fn after(self, startup_failure: Option<(String, String)>) -> Self {
+    pub(crate) fn with_startup_failure(self, startup_failure: Option<(String, String)>) -> Self {
         let progress = startup_failure.map(|(target, reason)| MigrationProgress {
             target,
             failure: Some(reason),
@@ -95,7 +95,7 @@ impl BlobMigration {
     }
 
     /// Returns whether the coordinator stopped in order to restart.
-    pub(crate) fn is_done(&self) -> bool {
+    pub(crate) fn wants_restart(&self) -> bool {
         self.wants_restart.load(Ordering::Acquire)
     }
 
@@ -127,9 +127,9 @@ impl BlobMigration {
     /// Returns the setup that reads and writes the markers of a move's target.
     fn setup<'a>(&'a self, cluster_id: &'a str, move_number: u64) -> SharedDirSetup<'a> {
         SharedDirSetup {
-            home: &self.home,
-            group: cluster_id,
-            is_alone: true,
+            data_dir: &self.data_dir,
+            cluster_id,
+            is_sole_member: true,
             has_blobs: true,
             move_number,
         }
@@ -147,7 +147,7 @@ async fn run_step<T: Send + 'static>(
 
 /// Migrates the blobs to `dir` and streams progress. The migration continues if the client
 /// disconnects. Repeating the request resumes an interrupted migration.
-pub(crate) async fn follow(
+pub(crate) async fn migrate_with_progress(
     ctx: ClusterContext,
     dir: String,
 ) -> Result<mpsc::Receiver<Result<MoveBlobsResponse, Status>>, Status> {
@@ -186,9 +186,9 @@ async fn start_or_poll(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsRespo
         )));
     }
 
-    if ctx.store.is_shared() && is_same(ctx.store.location(), &target) {
+    if ctx.store.is_shared() && is_same_location(ctx.store.location(), &target) {
         let old_location = match recorded.number {
-            0 => Some(moved(&migration.home))
+            0 => Some(migrated_dir(&migration.data_dir))
                 .filter(|old_location| old_location.exists())
                 .map(|old_location| old_location.display().to_string()),
             _ if checks::check_peers(ctx, None).await.is_ok() => Some(recorded.from),
@@ -235,13 +235,13 @@ async fn start_or_poll(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsRespo
     checks::check_locally(ctx, &target).await?;
     // Of two concurrent requests, only one starts the migration.
     if migration.begin(target.to_string()) {
-        drop(task::spawn("move-blobs", copying::carry(ctx.clone(), target)));
+        drop(task::spawn("move-blobs", copying::run_move(ctx.clone(), target)));
     }
     Ok(progress_response(None))
 }
 
 fn progress_response(progress: Option<&MigrationProgress>) -> MoveBlobsResponse {
-    let CopyProgress { there: copied_bytes, all: total_bytes } =
+    let CopyProgress { copied_bytes, total_bytes } =
         progress.map(|progress| progress.copied).unwrap_or_default();
     MoveBlobsResponse { copied_bytes, all_bytes: total_bytes, ..Default::default() }
 }
@@ -256,7 +256,7 @@ fn move_failed(reason: &str) -> Status {
 mod tests {
     use runyard_blobs::BlobStore;
     use runyard_blobs::store::{BlobLocation, StoreFiles};
-    use runyard_datadir::blob_dir::{remember, remembered};
+    use runyard_datadir::blob_dir::{record_location, recorded_location};
     use runyard_datadir::directory::{load, store_dir};
     use runyard_datadir::init::init;
     use runyard_types::ProjectName;
@@ -292,10 +292,15 @@ mod tests {
         // Recreate the state just before the restart. The obstructing file simulates a full disk.
         let (identity, _) = load(&home).expect("it is there");
         let (group, target) = (&identity.group, StoreFiles::folder(&shared));
-        let sharer =
-            SharedDirSetup { home: &home, group, is_alone: true, has_blobs: true, move_number: 0 };
+        let sharer = SharedDirSetup {
+            data_dir: &home,
+            cluster_id: group,
+            is_sole_member: true,
+            has_blobs: true,
+            move_number: 0,
+        };
         sharer.claim(&BlobLocation::Folder(store_dir(&home)), &target).expect("it is empty");
-        remember(&home, target.location()).expect("written");
+        record_location(&home, target.location()).expect("written");
         let in_the_way = shared.join("projects");
         fs_err::write(&in_the_way, "no folder").expect("written");
 
@@ -313,7 +318,7 @@ mod tests {
         let started_at = start(config, CancellationToken::new()).await.expect("it serves");
         let ctx = started_at.ctx();
         assert!(!ctx.store.is_shared(), "it has them to itself");
-        assert_eq!(remembered(&home).expect("read"), None, "nor does the next start try it");
+        assert_eq!(recorded_location(&home).expect("read"), None, "nor does the next start try it");
 
         let to = shared.display().to_string();
         let told =
@@ -331,7 +336,7 @@ mod tests {
         fs_err::remove_file(in_the_way).expect("removed");
         start_or_poll(&ctx.cluster_context(), &to).await.expect("it begins");
         drop(ctx);
-        assert_eq!(started_at.wait().await.expect("it stops"), ShutdownReason::BeginsAnew);
-        assert_eq!(remembered(&home).expect("read"), Some(BlobLocation::Folder(shared)));
+        assert_eq!(started_at.wait().await.expect("it stops"), ShutdownReason::RestartRequired);
+        assert_eq!(recorded_location(&home).expect("read"), Some(BlobLocation::Folder(shared)));
     }
 }

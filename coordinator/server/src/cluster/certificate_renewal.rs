@@ -94,7 +94,7 @@ impl ListenerCertificate {
         let identity = match &self.subject {
             CertificateSubject::Server(hosts) => authorities.issue_server(hosts, now)?,
             CertificateSubject::Peer(transport) => {
-                authorities.issue_peer(transport.own().peer, now)?
+                authorities.issue_peer(transport.local_peer().peer, now)?
             }
         };
         let validity = validity(&identity)?;
@@ -102,7 +102,7 @@ impl ListenerCertificate {
 
         self.listener.replace(&identity)?;
         if let CertificateSubject::Peer(transport) = &self.subject {
-            transport.show(identity);
+            transport.set_identity(identity);
             if self.status.trusted.iter().any(|pin| !status.trusted.contains(pin)) {
                 self.listener.close_roaming_connections();
             }
@@ -125,13 +125,9 @@ impl ListenerCertificate {
             CertificateSubject::Server(_) => USERS,
             CertificateSubject::Peer(_) => PEERS,
         };
-        cluster.certificates.note(
+        cluster.certificates.record_status(
             kind,
-            CertificateStatus {
-                trouble: failure,
-                answers: handled_requests,
-                ..self.status.clone()
-            },
+            CertificateStatus { renewal_error: failure, handled_requests, ..self.status.clone() },
         );
     }
 
@@ -141,19 +137,19 @@ impl ListenerCertificate {
 }
 
 fn validity(identity: &TlsIdentity) -> Result<CertValidity, CertRoleError> {
-    CertValidity::of(identity.chain.first().ok_or(CertRoleError::Unreadable)?)
+    CertValidity::from_certificate(identity.chain.first().ok_or(CertRoleError::Unreadable)?)
 }
 
 fn certificate_status(identity: &TlsIdentity) -> Result<CertificateStatus, CertRenewalError> {
-    let pin = |certificate| CaPin::of(certificate).map(|pin| pin.to_string());
+    let pin = |certificate| CaPin::from_certificate(certificate).map(|pin| pin.to_string());
     // The issuing CA is second in the chain.
     let [leaf, authority, ..] = identity.chain.as_slice() else {
         return Err(CertRoleError::Unreadable.into());
     };
     Ok(CertificateStatus {
-        until_ms: CertValidity::of(leaf)?.not_after_ms,
+        until_ms: CertValidity::from_certificate(leaf)?.not_after_ms,
         fingerprint: pin(leaf)?,
-        authority: pin(authority)?,
+        issuer: pin(authority)?,
         trusted: identity.client_roots.iter().map(pin).collect::<Result<_, _>>()?,
         ..CertificateStatus::default()
     })
@@ -172,7 +168,7 @@ pub(crate) async fn run(
         let total_requests = tokio::select! {
             // All branches are cancel-safe.
             () = tokio::time::sleep(pause) => handled_requests,
-            total_requests = cluster.certificates.asked(handled_requests) => total_requests,
+            total_requests = cluster.certificates.wait_for_renewal_request(handled_requests) => total_requests,
             () = stop.cancelled() => return,
         };
 
@@ -240,7 +236,7 @@ mod tests {
         let any = "127.0.0.1:0".parse().expect("an address");
         let mut listener = listen(any, Audience::UsersAndAgents, &old).await.expect("a port");
         let address = [listener.local_addr().to_string()];
-        let reloader = listener.reloader();
+        let reloader = listener.control();
         drop(task::spawn("test-accept", async move {
             let mut open = Vec::new();
             while let Some(conn) = listener.accept().await {
@@ -251,7 +247,7 @@ mod tests {
         let mut certificate =
             ListenerCertificate::new(CertificateSubject::Server(hosts), reloader, &old)
                 .expect("readable");
-        let ca = CaSet::alone(ca);
+        let ca = CaSet::single(ca);
         assert!(
             !certificate.renew_certificate_if_due(&ca, now - DAY * 2).expect("tended"),
             "too early"
@@ -262,7 +258,8 @@ mod tests {
             "less than a third is left"
         );
         let new = CertificateDer::from(shown(&target).await);
-        let (was, is) = (validity(&old).expect("dates"), CertValidity::of(&new).expect("dates"));
+        let (was, is) =
+            (validity(&old).expect("dates"), CertValidity::from_certificate(&new).expect("dates"));
         assert!(is.not_after_ms >= was.not_after_ms + 2 * 130 * 86_400_000, "{was:?} {is:?}");
         assert!(
             !certificate.renew_certificate_if_due(&ca, now + DAY).expect("tended"),
@@ -288,7 +285,7 @@ mod tests {
         let any = "127.0.0.1:0".parse().expect("an address");
         let mut listener = listen(any, Audience::Peers, &old).await.expect("a port");
         let address = [listener.local_addr().to_string()];
-        let reloader = listener.reloader();
+        let reloader = listener.control();
         drop(task::spawn("test-accept", async move {
             let mut open = Vec::new();
             while let Some(conn) = listener.accept().await {
@@ -296,11 +293,11 @@ mod tests {
             }
         }));
         let dir = tempfile::tempdir().expect("a folder");
-        let own = LocalPeer { group: 7, generation: 1, peer: 3, address: address[0].clone() };
+        let own = LocalPeer { cluster_id: 7, generation: 1, peer: 3, address: address[0].clone() };
         let links = PeerTransport::new(own, old.clone(), dir.path());
         let subject = CertificateSubject::Peer(links.clone());
         let mut certificate = ListenerCertificate::new(subject, reloader, &old).expect("readable");
-        let ca = CaSet::alone(ca);
+        let ca = CaSet::single(ca);
         assert!(
             certificate.renew_certificate_if_due(&ca, now).expect("tended"),
             "less than a third is left"
@@ -322,8 +319,8 @@ mod tests {
         let any = "127.0.0.1:0".parse().expect("an address");
         let mut listener = listen(any, Audience::Peers, &old).await.expect("a port");
         let address = listener.local_addr().to_string();
-        let (reloader, dir) = (listener.reloader(), tempfile::tempdir().expect("a folder"));
-        let own = LocalPeer { group: 7, generation: 1, peer: 3, address: address.clone() };
+        let (reloader, dir) = (listener.control(), tempfile::tempdir().expect("a folder"));
+        let own = LocalPeer { cluster_id: 7, generation: 1, peer: 3, address: address.clone() };
         let links = PeerTransport::new(own, old.clone(), dir.path());
         let mut certificate =
             ListenerCertificate::new(CertificateSubject::Peer(links), reloader, &old)
@@ -332,12 +329,12 @@ mod tests {
         let _open = thief.dial().await.expect("connected");
         let mut served = listener.accept().await.expect("a connection");
 
-        let mut both = CaSet::alone(next);
-        both.last = Some(ca);
+        let mut both = CaSet::single(next);
+        both.previous = Some(ca);
         certificate.renew(&both, now).expect("renewed");
         let mut byte = [0];
         assert!(served.read(&mut byte).now_or_never().is_none(), "it is open, and says nothing");
-        both.last = None;
+        both.previous = None;
         certificate.renew(&both, now).expect("renewed");
         let cut = served.read(&mut byte).await.expect_err("it is cut");
         assert_eq!(cut.kind(), std::io::ErrorKind::ConnectionAborted);

@@ -21,17 +21,17 @@ pub(crate) struct PeerCertificates {
     /// The address for users and agents.
     pub(crate) address: String,
     pub(crate) peer_address: String,
-    pub(crate) shown: Result<ShownCertificates, String>,
+    pub(crate) certificates: Result<ShownCertificates, String>,
 }
 
 /// Returns the certificates of all coordinators that have not been removed.
 pub(crate) async fn certificates(ctx: &ClusterContext) -> Vec<PeerCertificates> {
     let view = ctx.replicated.local_view();
     let mut peers = view.state.peers.clone();
-    if !peers.contains_key(&ctx.group.peer) {
+    if !peers.contains_key(&ctx.identity.peer) {
         // A coordinator that has always been standalone is not in the replicated state.
-        let addresses = ctx.group.addresses.clone();
-        peers.insert_mut(ctx.group.peer, Peer { addresses, ..Peer::default() });
+        let addresses = ctx.identity.addresses.clone();
+        peers.insert_mut(ctx.identity.peer, Peer { addresses, ..Peer::default() });
     }
 
     let remaining = peers.iter().filter(|(_, peer)| !peer.removed);
@@ -40,9 +40,11 @@ pub(crate) async fn certificates(ctx: &ClusterContext) -> Vec<PeerCertificates> 
             id: format!("{id:016x}"),
             address: peer.addresses.first().cloned().unwrap_or_default(),
             peer_address: peer.address.clone(),
-            shown: fetch_certificates(ctx, *id).await.map_err(|status| match status.code() {
-                Code::Unimplemented => "it runs an older version: upgrade it".to_owned(),
-                _ => format!("it is not responding: {}", error_message(&status)),
+            certificates: fetch_certificates(ctx, *id).await.map_err(|status| {
+                match status.code() {
+                    Code::Unimplemented => "it runs an older version: upgrade it".to_owned(),
+                    _ => format!("it is not responding: {}", error_message(&status)),
+                }
             }),
         }
     });
@@ -59,9 +61,9 @@ fn error_message(status: &Status) -> String {
 }
 
 async fn fetch_certificates(ctx: &ClusterContext, peer: u64) -> Result<ShownCertificates, Status> {
-    let transport = match &ctx.links {
-        Some(transport) if peer != ctx.group.peer => transport,
-        _ => return Ok(ctx.group.certificates.shown()),
+    let transport = match &ctx.peer_transport {
+        Some(transport) if peer != ctx.identity.peer => transport,
+        _ => return Ok(ctx.identity.certificates.presented()),
     };
 
     let mut client = transport.client(peer)?;

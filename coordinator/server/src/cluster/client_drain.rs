@@ -37,14 +37,14 @@ pub(crate) async fn run(
     let set_serving = |should_serve| listener.set_serve_roaming_clients(should_serve);
     let probe_leader = |leader| {
         let transport = transport.clone();
-        async move { transport.answers(leader).await }
+        async move { transport.is_responsive(leader).await }
     };
 
     tokio::select! {
         // Cancel-safe: admission is set again below, or the listener is stopping too.
-        () = follow_reachability(set_serving, leaders, transport.silent(), probe_leader) => {}
+        () = follow_reachability(set_serving, leaders, transport.silent_leader(), probe_leader) => {}
         () = stop.cancelled() => {}
-        () = transport.left().cancelled() => listener.set_serve_roaming_clients(false),
+        () = transport.removed().cancelled() => listener.set_serve_roaming_clients(false),
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
 
     #[tokio::test]
     async fn unresponsive_leader_counts_as_no_leader_until_another_is_elected() {
-        let leader = |peer| LeaderInfo { term: 1, peer, is_own: false };
+        let leader = |peer| LeaderInfo { term: 1, peer, is_local: false };
         let (leaders, mut led) = watch::channel(leader(Some(1)));
         let (silent, mut heard) = watch::channel(None);
         wait_for_leader(&mut led, &mut heard, Reachable).await.expect("it is served");
@@ -145,7 +145,8 @@ mod tests {
     /// Simulates a failed forwarded request, and returns whether clients are still served after the
     /// leader is probed.
     async fn is_served_after_failed_forward(does_answer: bool) -> bool {
-        let (_leaders, led) = watch::channel(LeaderInfo { term: 1, peer: Some(1), is_own: false });
+        let (_leaders, led) =
+            watch::channel(LeaderInfo { term: 1, peer: Some(1), is_local: false });
         let (silent, (served, mut admitted)) = (watch::Sender::new(Some(1)), watch::channel(true));
         let mut heard = silent.subscribe();
         let admit = |are_served| {

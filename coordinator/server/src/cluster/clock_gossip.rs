@@ -27,15 +27,18 @@ impl ClockGossipSender {
         Self { clocks, recipient, relayed_at: None }
     }
 
-    pub(super) fn add(&mut self, envelope: &mut Envelope, is_leader: bool) {
+    pub(super) fn add_readings(&mut self, envelope: &mut Envelope, is_leader: bool) {
         let now = self.clocks.now();
         envelope.wall_ms = now.wall_ms.unsigned_abs();
         if is_leader
             && self.relayed_at.is_none_or(|relayed_at| relayed_at.elapsed() >= RELAY_INTERVAL)
         {
             self.relayed_at = Some(Instant::now());
-            let readings =
-                self.clocks.direct(now).into_iter().filter(|(peer, _)| *peer != self.recipient);
+            let readings = self
+                .clocks
+                .direct_readings(now)
+                .into_iter()
+                .filter(|(peer, _)| *peer != self.recipient);
             envelope.clocks = readings.map(|(peer, wall_ms)| PeerClock { peer, wall_ms }).collect();
         }
     }
@@ -53,12 +56,12 @@ impl ClockGossipReceiver {
         Self { replicated, is_skewed: Arc::default() }
     }
 
-    pub(super) fn hear(&self, peer: u64, envelope: &Envelope) {
+    pub(super) fn record_readings(&self, peer: u64, envelope: &Envelope) {
         let clocks = self.replicated.clocks();
         let now = clocks.now();
-        let mut has_changed = clocks.note(peer, envelope.wall_ms, true, now);
+        let mut has_changed = clocks.record(peer, envelope.wall_ms, true, now);
         for relayed in &envelope.clocks {
-            has_changed |= clocks.note(relayed.peer, relayed.wall_ms, false, now);
+            has_changed |= clocks.record(relayed.peer, relayed.wall_ms, false, now);
         }
         if has_changed {
             self.abstain_if_skewed();
@@ -81,7 +84,7 @@ impl ClockGossipReceiver {
         }
 
         if skew.is_some() {
-            consensus.hand_over();
+            consensus.transfer_leadership();
         }
     }
 }

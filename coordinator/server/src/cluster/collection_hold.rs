@@ -32,10 +32,10 @@ enum HoldGrantor {
 
 impl CollectionHold {
     /// Takes a hold. The backup's state must be read afterwards.
-    pub(crate) async fn take(ctx: &ClusterContext) -> Result<Self, Status> {
+    pub(crate) async fn acquire(ctx: &ClusterContext) -> Result<Self, Status> {
         let leader = ctx.replicated.status().leader.map(|leader| leader.0);
         let (Some(transport), Some(leader)) =
-            (&ctx.links, leader.filter(|id| *id != ctx.group.peer))
+            (&ctx.peer_transport, leader.filter(|id| *id != ctx.identity.peer))
         else {
             return Self::acquire_locally(ctx).await;
         };

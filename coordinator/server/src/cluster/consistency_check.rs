@@ -5,7 +5,8 @@
 //! That would otherwise go unnoticed: the peer would serve its own state and eventually become
 //! leader.
 
-#[cfg(test)]
+// Only debug builds can inject a divergence.
+#[cfg(all(test, debug_assertions))]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ use super::context::ClusterContext;
 use super::raft_transport::PeerTransport;
 
 /// Interval between checks. A check runs only if something has been written since the last.
-const INTERVAL: Duration =
+const CHECK_INTERVAL: Duration =
     if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(300) };
 /// Timeout for a peer's digest. Hashing a large state takes a minute.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -38,7 +39,7 @@ pub(crate) async fn run(ctx: ClusterContext, transport: PeerTransport, stop: Can
         tokio::select! {
             // All branches are cancel-safe.
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
         tokio::select! {
             () = stop.cancelled() => return,
@@ -74,9 +75,9 @@ pub(crate) async fn run(ctx: ClusterContext, transport: PeerTransport, stop: Can
 enum ConsistencyVerdict {
     Equal,
     /// These peers' states differ from the majority's.
-    Odd(BTreeSet<u64>),
+    Diverged(BTreeSet<u64>),
     /// The states differ and none has a majority, so the correct one is unknown.
-    Open,
+    NoMajority,
 }
 
 /// Has every peer compute a digest of its state at the same log index, and compares them.
@@ -85,7 +86,7 @@ async fn compare(
     transport: &PeerTransport,
 ) -> Result<Option<(u64, ConsistencyVerdict)>, ProposalError> {
     let Some(snapshot) = ctx.replicated.snapshot_at_marker().await? else { return Ok(None) };
-    let local_id = ctx.group.peer;
+    let local_id = ctx.identity.peer;
     let index = snapshot.index;
     let members = ctx.replicated.status().members;
     let peers = members.voters.iter().chain(&members.learners);
@@ -101,7 +102,7 @@ async fn compare(
 
     let mut digests: BTreeMap<u64, Digest> = peer_digests.into_iter().flatten().collect();
     digests.insert(local_id, local_digest);
-    let verdict = judge(&members.voters, &digests);
+    let verdict = compare_digests(&members.voters, &digests);
     tracing::debug!(index, peers = digests.len(), ?verdict, "state consistency check completed");
     Ok(Some((index, verdict)))
 }
@@ -119,7 +120,7 @@ async fn fetch_digest(transport: &PeerTransport, peer: u64, index: u64) -> Optio
 
 /// Compares the digests. A state counts as correct only if a majority of all voters share it, so
 /// halting the other peers always leaves a quorum.
-fn judge(voters: &[u64], digests: &BTreeMap<u64, Digest>) -> ConsistencyVerdict {
+fn compare_digests(voters: &[u64], digests: &BTreeMap<u64, Digest>) -> ConsistencyVerdict {
     let votes =
         |digest: &Digest| voters.iter().filter(|voter| digests.get(voter) == Some(digest)).count();
     let Some(most_common) = digests.values().max_by_key(|digest| votes(digest)) else {
@@ -132,9 +133,9 @@ fn judge(voters: &[u64], digests: &BTreeMap<u64, Digest>) -> ConsistencyVerdict 
     if diverged.is_empty() {
         ConsistencyVerdict::Equal
     } else if votes(most_common) * 2 > voters.len() {
-        ConsistencyVerdict::Odd(diverged)
+        ConsistencyVerdict::Diverged(diverged)
     } else {
-        ConsistencyVerdict::Open
+        ConsistencyVerdict::NoMajority
     }
 }
 
@@ -146,15 +147,15 @@ async fn apply_verdict(
 ) {
     match verdict {
         ConsistencyVerdict::Equal => {}
-        ConsistencyVerdict::Open => tracing::error!(
+        ConsistencyVerdict::NoMajority => tracing::error!(
             index,
             "coordinator states diverged and no majority agrees, so none can be halted; back up each \
              coordinator and compare their responses"
         ),
-        ConsistencyVerdict::Odd(diverged) => {
+        ConsistencyVerdict::Diverged(diverged) => {
             // Halt this peer last, because it stops before applying its own halt entry.
             let (local_peer, other_peers): (Vec<u64>, Vec<u64>) =
-                diverged.into_iter().partition(|peer| *peer == ctx.group.peer);
+                diverged.into_iter().partition(|peer| *peer == ctx.identity.peer);
             for peer in other_peers.into_iter().chain(local_peer) {
                 tracing::error!(
                     peer = format_args!("{peer:016x}"),

@@ -19,15 +19,15 @@ use crate::auth::failure_limiter::AuthFailureLimiter;
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterContext {
     pub(crate) replicated: ReplicatedState,
-    pub(crate) live: Arc<LeaderSoftState>,
+    pub(crate) soft_state: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
     /// What MLflow clients have logged.
     pub(crate) tracking: TrackingStore,
-    pub(crate) group: Arc<ClusterIdentity>,
+    pub(crate) identity: Arc<ClusterIdentity>,
     /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,
     /// The transport to the other coordinators; `None` if there can be none.
-    pub(crate) links: Option<PeerTransport>,
+    pub(crate) peer_transport: Option<PeerTransport>,
     /// Limits on concurrent work.
     pub(crate) admission: Arc<AdmissionControl>,
     /// Free space on this coordinator's disks.

@@ -15,7 +15,7 @@ use runyard_transport::ca::Ca;
 const NODE_WARNING_MS: u64 = 5 * DAY_MS;
 
 /// Returns the kind, name and expiry time of every certificate that this coordinator knows.
-pub(crate) fn ends(
+pub(crate) fn certificate_expiries(
     replicated: &ReplicatedState,
     soft_state: &LeaderSoftState,
     cluster: &ClusterIdentity,
@@ -23,11 +23,11 @@ pub(crate) fn ends(
     let authorities = cluster.authorities();
     // Deduplicate by name, because a metrics scraper would reject two series with the same labels.
     let ca_expiries: BTreeMap<String, u64> =
-        authorities.all().filter_map(Ca::earliest_chain_expiry).collect();
+        authorities.trusted().filter_map(Ca::earliest_chain_expiry).collect();
     let mut expiries: Vec<_> =
         ca_expiries.into_iter().map(|(name, until_ms)| ("authority", name, until_ms)).collect();
 
-    let local_certificates = cluster.certificates.all();
+    let local_certificates = cluster.certificates.statuses();
     let name = format!("{:016x}", cluster.peer);
     expiries.extend(
         local_certificates
@@ -56,7 +56,7 @@ fn node_expiries(
 
 /// Returns the certificates that expire soon or failed to renew. Node certificates are included
 /// only if `grants` allows listing nodes.
-pub(crate) fn ending(
+pub(crate) fn expiring_certificates(
     replicated: &ReplicatedState,
     soft_state: &LeaderSoftState,
     cluster: &ClusterIdentity,
@@ -99,21 +99,31 @@ mod tests {
         let end = now + u64::try_from(CA_LIFETIME.as_millis()).expect("fits");
         let note = |until_ms, trouble: Option<&str>| {
             let trouble = trouble.map(str::to_owned);
-            ctx.group.certificates.note(
+            ctx.identity.certificates.record_status(
                 USERS,
-                CertificateStatus { until_ms, trouble, ..CertificateStatus::default() },
+                CertificateStatus {
+                    until_ms,
+                    renewal_error: trouble,
+                    ..CertificateStatus::default()
+                },
             );
         };
         note(now + 300 * DAY_MS, None);
         assert_eq!(
-            ending(&ctx.replicated, &ctx.live, &ctx.group, &Grants::default(), end - 31 * DAY_MS),
+            expiring_certificates(
+                &ctx.replicated,
+                &ctx.soft_state,
+                &ctx.identity,
+                &Grants::default(),
+                end - 31 * DAY_MS
+            ),
             [],
             "there is time"
         );
-        let soon = ending(
+        let soon = expiring_certificates(
             &ctx.replicated,
-            &ctx.live,
-            &ctx.group,
+            &ctx.soft_state,
+            &ctx.identity,
             &Grants::default(),
             end - 12 * DAY_MS - DAY_MS / 2,
         );
@@ -123,15 +133,27 @@ mod tests {
         assert!(describe(&soon[0], end + DAY_MS).ends_with("has expired"));
 
         note(now + 100 * DAY_MS, Some("no random bytes"));
-        let failed = ending(&ctx.replicated, &ctx.live, &ctx.group, &Grants::default(), now);
+        let failed = expiring_certificates(
+            &ctx.replicated,
+            &ctx.soft_state,
+            &ctx.identity,
+            &Grants::default(),
+            now,
+        );
         assert!(failed.len() == 1 && failed[0].remedy.contains("no random bytes"), "{failed:?}");
         note(now + 397 * DAY_MS, None);
         assert_eq!(
-            ending(&ctx.replicated, &ctx.live, &ctx.group, &Grants::default(), now),
+            expiring_certificates(
+                &ctx.replicated,
+                &ctx.soft_state,
+                &ctx.identity,
+                &Grants::default(),
+                now
+            ),
             [],
             "it is renewed"
         );
-        let known = ends(&ctx.replicated, &ctx.live, &ctx.group);
+        let known = certificate_expiries(&ctx.replicated, &ctx.soft_state, &ctx.identity);
         assert!(
             known.iter().any(|(kind, _, at)| *kind == "authority" && at.abs_diff(end) < DAY_MS)
         );

@@ -12,11 +12,11 @@ use tower::ServiceExt as _;
 use super::membership::has_left;
 use super::removed_members;
 use crate::grpc_status::status;
-use crate::metrics::METRICS;
+use crate::metrics::METRICS_PATH;
 use crate::rpc_policy::{self, ReadConsistency};
 
 /// Request header by which a client accepts a stale read.
-pub(crate) const STALE: HeaderName = HeaderName::from_static("runyard-stale");
+pub(crate) const STALE_READ_HEADER: HeaderName = HeaderName::from_static("runyard-stale");
 
 /// Maximum age of the state used to authenticate stale reads. Without a limit, a token revoked
 /// elsewhere would work here forever. A cluster that is leaderless for this long must be repaired
@@ -48,16 +48,16 @@ impl FollowerReads {
 
     /// Serves the request locally if possible. Otherwise returns it as `Err`, to be forwarded to
     /// the leader.
-    pub(super) async fn answer(
+    pub(super) async fn try_serve(
         &self,
         request: Request<Body>,
     ) -> Result<Response<Body>, Request<Body>> {
         let path = request.uri().path();
-        if path == METRICS {
+        if path == METRICS_PATH {
             return Ok(dispatch(&self.metrics, request).await);
         }
 
-        let accepts_stale = request.headers().contains_key(STALE);
+        let accepts_stale = request.headers().contains_key(STALE_READ_HEADER);
         let can_serve_locally = match rpc_policy::for_path(path).map(|policy| policy.consistency) {
             Some(ReadConsistency::AnyCoordinator) => true,
             Some(ReadConsistency::LeaderOrStale) => accepts_stale,
@@ -75,14 +75,14 @@ impl FollowerReads {
         if !accepts_stale && let Err(error) = self.replicated.linearizable_view().await {
             return Ok(status(error).into_http());
         }
-        Ok(self.ask(request).await)
+        Ok(self.serve_from_local_state(request).await)
     }
 
     /// Checks that this peer is still a member, and that its state is recent enough to authorize a
     /// stale read of `path`.
     fn check_age(&self, path: &str) -> Result<(), Status> {
         if has_left(&self.replicated, self.local_id) {
-            return Err(removed_members::elsewhere(
+            return Err(removed_members::use_another_coordinator_error(
                 &self.replicated.local_view().state,
                 self.local_id,
             ));
@@ -101,7 +101,7 @@ impl FollowerReads {
     }
 
     /// Serves the request from the local state, however stale that is.
-    pub(super) async fn ask(&self, request: Request<Body>) -> Response<Body> {
+    pub(super) async fn serve_from_local_state(&self, request: Request<Body>) -> Response<Body> {
         dispatch(&self.services, request).await
     }
 }
@@ -144,10 +144,10 @@ mod tests {
             let request = Request::post("/runyard.v1.Runs/List")
                 .header("content-type", "application/grpc")
                 .header("authorization", format!("Bearer {}", stage.token))
-                .header(STALE, "1")
+                .header(STALE_READ_HEADER, "1")
                 .body(Body::from(vec![0; 5]))
                 .expect("a request");
-            let answer = reads.answer(request).await.expect("it is answered here");
+            let answer = reads.try_serve(request).await.expect("it is answered here");
             Status::from_header_map(answer.headers()).map(|status| status.code())
         };
         assert_eq!(ask().await, None, "it is well");
@@ -186,11 +186,11 @@ mod tests {
                 .header("content-type", "application/grpc")
                 .header("authorization", &token);
             if takes_old {
-                request = request.header(STALE, "1");
+                request = request.header(STALE_READ_HEADER, "1");
             }
             // An empty message.
             let request = request.body(Body::from(vec![0; 5])).expect("a request");
-            let answer = reads.answer(request).await.expect("it is answered here");
+            let answer = reads.try_serve(request).await.expect("it is answered here");
             answer.headers()["grpc-status"].to_str().expect("a number").to_owned()
         };
         assert_eq!(ask(false).await, "14", "unavailable: to be asked again");

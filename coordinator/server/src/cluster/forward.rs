@@ -13,7 +13,7 @@ use tower::ServiceExt as _;
 
 use super::forwarded_caller;
 use super::raft_transport::PeerTransport;
-use super::scoped_response::{is_grpc, unavailable, unavailable_not_executed, until};
+use super::scoped_response::{end_on_cancel, is_grpc, unavailable, unavailable_not_executed};
 use crate::mlflow_policy;
 use crate::rpc_policy::{self, TrafficClass};
 
@@ -109,7 +109,7 @@ impl LeaderForwarder {
     }
 
     fn channel(&self, leader: u64, lane: Lane) -> Result<Channel, Status> {
-        let address = self.transport.book().address(leader);
+        let address = self.transport.address_book().address(leader);
         let identity = self.transport.identity();
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(cached) = cached.as_mut()
@@ -165,11 +165,11 @@ impl LeaderForwarder {
         };
 
         let silent_leader = result.is_err().then_some(leader);
-        self.transport.silent().send_if_modified(|previous| {
+        self.transport.silent_leader().send_if_modified(|previous| {
             std::mem::replace(previous, silent_leader) != silent_leader
         });
         match result {
-            Ok(response) => until(response.map(Body::new), route_ended),
+            Ok(response) => end_on_cancel(response.map(Body::new), route_ended),
             Err(error) => {
                 tracing::info!(leader = format_args!("{leader:016x}"), %error, "leader is not responding");
                 let message = "the leader is not responding; a new one will be elected; try again";
@@ -265,10 +265,10 @@ mod tests {
             let dir = tempfile::tempdir().expect("a folder");
             let ca = Ca::create("test", SystemTime::now()).expect("a CA");
             let (address, seen) = leader(&ca).await;
-            let own = LocalPeer { group: 7, generation: 1, peer: 2, address: String::new() };
+            let own = LocalPeer { cluster_id: 7, generation: 1, peer: 2, address: String::new() };
             let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
             let links = PeerTransport::new(own, identity, dir.path());
-            links.book().note(LEADER, &address);
+            links.address_book().record_address(LEADER, &address);
             let forwarder = LeaderForwarder::new(links);
             Self { _dir: dir, forwarder, seen, over: CancellationToken::new() }
         }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// This peer's identity, as sent to other peers.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalPeer {
-    pub(crate) group: u128,
+    pub(crate) cluster_id: u128,
     pub(crate) generation: u64,
     pub(crate) peer: u64,
     /// The `host:port` at which other peers reach it.
@@ -21,7 +21,7 @@ pub(super) struct PeerProgress {
     pub(crate) term: u64,
     /// Highest log index that is both committed and durable on that peer.
     #[serde(rename = "kept_index")]
-    pub(super) kept_index: u64,
+    pub(super) committed_index: u64,
 }
 
 impl From<&RaftStatus> for PeerProgress {
@@ -31,7 +31,7 @@ impl From<&RaftStatus> for PeerProgress {
         Self {
             start_count: status.identity.incarnation,
             term: status.durable_term,
-            kept_index: status.last_durable,
+            committed_index: status.last_durable,
         }
     }
 }
@@ -60,7 +60,7 @@ pub(super) enum PeerHandshakeError {
         "peer {peer:016x} is behind its previously reported progress (was start {}, term {}, index {}; now \
          start {}, term {}, index {}): its disk was rolled back to an older state, so it can neither vote \
          nor lead. Replace it with `runyard cluster replace {peer:016x}`",
-        before.start_count, before.term, before.kept_index, now.start_count, now.term, now.kept_index
+        before.start_count, before.term, before.committed_index, now.start_count, now.term, now.committed_index
     )]
     Behind { peer: u64, before: PeerProgress, now: PeerProgress },
 }
@@ -68,9 +68,9 @@ pub(super) enum PeerHandshakeError {
 impl LocalPeer {
     /// Builds the hello message for peer `to`.
     pub(super) fn hello(&self, to: u64, progress: PeerProgress) -> Envelope {
-        let PeerProgress { start_count, term, kept_index: durable_index } = progress;
+        let PeerProgress { start_count, term, committed_index: durable_index } = progress;
         Envelope {
-            group: self.group.to_be_bytes().to_vec().into(),
+            group: self.cluster_id.to_be_bytes().to_vec().into(),
             generation: self.generation,
             from: self.peer,
             to,
@@ -84,7 +84,7 @@ impl LocalPeer {
 
     /// Validates a hello received with the certificate of peer `certified`. `before` is that peer's
     /// last known progress. Returns the progress to record.
-    pub(super) fn judge(
+    pub(super) fn validate_hello(
         &self,
         hello: &Envelope,
         certified: u64,
@@ -94,8 +94,8 @@ impl LocalPeer {
         let cluster_id: [u8; 16] =
             hello.group.as_ref().try_into().map_err(|_| PeerHandshakeError::NoHello)?;
         let claimed = u128::from_be_bytes(cluster_id);
-        if claimed != self.group {
-            return Err(PeerHandshakeError::WrongCluster { claimed, expected: self.group });
+        if claimed != self.cluster_id {
+            return Err(PeerHandshakeError::WrongCluster { claimed, expected: self.cluster_id });
         }
         if hello.from != certified {
             return Err(PeerHandshakeError::WrongSender { claimed: hello.from, certified });
@@ -120,7 +120,7 @@ impl LocalPeer {
         let now = PeerProgress {
             start_count: hello.start_count,
             term: hello.term,
-            kept_index: hello.durable_index,
+            committed_index: hello.durable_index,
         };
         match before {
             // The first stream's hello has already been validated. The two hellos can arrive in
@@ -129,19 +129,19 @@ impl LocalPeer {
             Some(before)
                 if now.start_count < before.start_count
                     || now.term < before.term
-                    || now.kept_index < before.kept_index =>
+                    || now.committed_index < before.committed_index =>
             {
                 Err(PeerHandshakeError::Behind { peer: certified, before, now })
             }
             // Do not record the hello's index: entries that are durable but uncommitted may still
             // be truncated.
             before => {
-                let kept_index = before.map_or(0, |before| before.kept_index);
+                let kept_index = before.map_or(0, |before| before.committed_index);
                 // The second stream's hello may arrive first, with a higher term than the first
                 // stream's.
                 let term =
                     if hello.is_second { before.map_or(0, |before| before.term) } else { now.term };
-                Ok(PeerProgress { kept_index, term, ..now })
+                Ok(PeerProgress { committed_index: kept_index, term, ..now })
             }
         }
     }
@@ -155,21 +155,24 @@ mod tests {
     use crate::testing::coordinator;
 
     fn own(peer: u64) -> LocalPeer {
-        LocalPeer { group: 77, generation: 2, peer, address: "a:7444".into() }
+        LocalPeer { cluster_id: 77, generation: 2, peer, address: "a:7444".into() }
     }
 
     #[test]
     fn f6_handshake_rejects_peer_with_rolled_back_disk() {
         let (one, two) = (own(1), own(2));
-        let before = PeerProgress { start_count: 3, term: 9, kept_index: 500 };
+        let before = PeerProgress { start_count: 3, term: 9, committed_index: 500 };
         let judge = |start, term, durable| {
-            let now = PeerProgress { start_count: start, term, kept_index: durable };
-            one.judge(&two.hello(1, now), 2, Some(before), false)
+            let now = PeerProgress { start_count: start, term, committed_index: durable };
+            one.validate_hello(&two.hello(1, now), 2, Some(before), false)
         };
-        assert_eq!(judge(4, 9, 500), Ok(PeerProgress { start_count: 4, term: 9, kept_index: 500 }));
+        assert_eq!(
+            judge(4, 9, 500),
+            Ok(PeerProgress { start_count: 4, term: 9, committed_index: 500 })
+        );
         assert_eq!(
             judge(3, 10, 800),
-            Ok(PeerProgress { start_count: 3, term: 10, kept_index: 500 })
+            Ok(PeerProgress { start_count: 3, term: 10, committed_index: 500 })
         );
         for (start, term, durable) in [(2, 9, 500), (4, 8, 500), (4, 9, 499)] {
             let refused = judge(start, term, durable).expect_err("it is behind");
@@ -180,10 +183,11 @@ mod tests {
     #[test]
     fn f16_second_stream_handshake_may_report_older_progress_than_first() {
         let (one, two) = (own(1), own(2));
-        let before = PeerProgress { start_count: 3, term: 9, kept_index: 500 };
+        let before = PeerProgress { start_count: 3, term: 9, committed_index: 500 };
         let judge = |start| {
-            let hello = two.hello(1, PeerProgress { start_count: start, term: 8, kept_index: 400 });
-            one.judge(&Envelope { is_second: true, ..hello }, 2, Some(before), false)
+            let hello =
+                two.hello(1, PeerProgress { start_count: start, term: 8, committed_index: 400 });
+            one.validate_hello(&Envelope { is_second: true, ..hello }, 2, Some(before), false)
         };
         assert_eq!(judge(3), Ok(before));
         // With a different start count, no first stream has been validated.
@@ -203,22 +207,22 @@ mod tests {
         let status = RaftStatus { term: kept.term + 1, ..kept.clone() };
         let (one, two) = (own(1), own(2));
         let claimed = two.hello(1, PeerProgress::from(&status));
-        let before = one.judge(&claimed, 2, None, false).expect("a peer");
+        let before = one.validate_hello(&claimed, 2, None, false).expect("a peer");
         let identity = PeerIdentity { incarnation: kept.identity.incarnation + 1, ..kept.identity };
         let back = RaftStatus { identity, ..status };
         let back = RaftStatus { term: kept.term, ..back };
-        one.judge(&two.hello(1, PeerProgress::from(&back)), 2, Some(before), false)
+        one.validate_hello(&two.hello(1, PeerProgress::from(&back)), 2, Some(before), false)
             .expect("it is as before");
     }
 
     #[test]
     fn invalid_peer_handshakes_are_rejected_with_specific_errors() {
         let (one, two) = (own(1), own(2));
-        let now = PeerProgress { start_count: 1, term: 1, kept_index: 1 };
+        let now = PeerProgress { start_count: 1, term: 1, committed_index: 1 };
         let hello = two.hello(1, now);
-        assert!(one.judge(&hello, 2, None, false).is_ok());
+        assert!(one.validate_hello(&hello, 2, None, false).is_ok());
         let refused = |hello: &Envelope, certified, removed| {
-            one.judge(hello, certified, None, removed).expect_err("refused")
+            one.validate_hello(hello, certified, None, removed).expect_err("refused")
         };
         assert_eq!(refused(&Envelope::default(), 2, false), PeerHandshakeError::NoHello);
         assert!(matches!(refused(&hello, 3, false), PeerHandshakeError::WrongSender { .. }));
@@ -227,7 +231,7 @@ mod tests {
             PeerHandshakeError::WrongRecipient { .. }
         ));
         assert!(matches!(refused(&hello, 2, true), PeerHandshakeError::Removed { peer: 2 }));
-        let other = LocalPeer { group: 78, ..own(2) }.hello(1, now);
+        let other = LocalPeer { cluster_id: 78, ..own(2) }.hello(1, now);
         assert!(matches!(refused(&other, 2, false), PeerHandshakeError::WrongCluster { .. }));
         for generation in [1, 3] {
             // A peer from before a restore addresses the peer that used to be there.

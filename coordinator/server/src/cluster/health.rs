@@ -29,11 +29,11 @@ pub(super) struct PeerHealth {
 
 impl PeerHealth {
     /// Returns this peer's health.
-    pub(super) fn own(status: &RaftStatus, disks: &DiskMonitor) -> Self {
+    pub(super) fn local(status: &RaftStatus, disks: &DiskMonitor) -> Self {
         Self {
             applied_index: status.applied,
-            log_disk: disks.log(status.disk),
-            blobs_disk: disks.blobs(),
+            log_disk: disks.wal_status(status.disk),
+            blobs_disk: disks.blob_status(),
         }
     }
 }
@@ -50,7 +50,12 @@ impl HealthGossipSender {
         Self { disks, disks_sent_at: None }
     }
 
-    pub(super) fn add(&mut self, envelope: &mut Envelope, status: &RaftStatus, can_lead: bool) {
+    pub(super) fn add_health(
+        &mut self,
+        envelope: &mut Envelope,
+        status: &RaftStatus,
+        can_lead: bool,
+    ) {
         envelope.applied_index = status.applied;
         envelope.can_lead = Some(can_lead);
 
@@ -59,7 +64,7 @@ impl HealthGossipSender {
             .is_none_or(|disks_sent_at| disks_sent_at.elapsed() >= DISK_STATUS_INTERVAL)
         {
             self.disks_sent_at = Some(Instant::now());
-            let PeerHealth { log_disk, blobs_disk, .. } = PeerHealth::own(status, &self.disks);
+            let PeerHealth { log_disk, blobs_disk, .. } = PeerHealth::local(status, &self.disks);
             envelope.log_disk = log_disk;
             envelope.blobs_disk = blobs_disk;
         }
@@ -78,7 +83,7 @@ struct PeerHealthEntry {
 }
 
 impl PeerHealthTable {
-    pub(super) fn note(&self, peer: u64, envelope: &Envelope, now: Instant) {
+    pub(super) fn record(&self, peer: u64, envelope: &Envelope, now: Instant) {
         // Older versions send no health data.
         if envelope.applied_index == 0 {
             return;
@@ -103,7 +108,7 @@ impl PeerHealthTable {
     }
 
     /// Returns a peer's health, or `None` if it has not reported recently.
-    pub(super) fn of(&self, peer: u64, now: Instant) -> Option<PeerHealth> {
+    pub(super) fn health_of(&self, peer: u64, now: Instant) -> Option<PeerHealth> {
         self.read_recent_health(peer, now, |entry| entry.health.clone())
     }
 
@@ -137,17 +142,17 @@ mod tests {
         let room = DiskRoom { state: "ok".into(), free_bytes: 7, ..DiskRoom::default() };
         let first =
             Envelope { applied_index: 3, log_disk: Some(room.clone()), ..Envelope::default() };
-        told.note(2, &first, now);
+        told.record(2, &first, now);
         assert_eq!(told.can_lead(2, now), None, "it does not say");
         let second = Envelope { applied_index: 4, can_lead: Some(true), ..Envelope::default() };
-        told.note(2, &second, now);
+        told.record(2, &second, now);
         assert_eq!(told.can_lead(2, now), Some(true));
         let health = PeerHealth { applied_index: 4, log_disk: Some(room), blobs_disk: None };
-        assert_eq!(told.of(2, now), Some(health));
-        told.note(3, &Envelope::default(), now);
-        assert_eq!(told.of(3, now), None, "it does not say");
+        assert_eq!(told.health_of(2, now), Some(health));
+        told.record(3, &Envelope::default(), now);
+        assert_eq!(told.health_of(3, now), None, "it does not say");
         assert_eq!(
-            (told.of(2, now + HEALTH_AGE_MAX), told.can_lead(2, now + HEALTH_AGE_MAX)),
+            (told.health_of(2, now + HEALTH_AGE_MAX), told.can_lead(2, now + HEALTH_AGE_MAX)),
             (None, None)
         );
     }

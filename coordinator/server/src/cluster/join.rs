@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_datadir::address_book;
-use runyard_datadir::blob_dir::{parse_location, remember};
+use runyard_datadir::blob_dir::{parse_location, record_location};
 use runyard_datadir::error::InitError;
 use runyard_datadir::init::{self, PeerBootstrap, clear_unfinished};
 use runyard_encryption::EncryptionKey;
@@ -50,14 +50,14 @@ pub enum JoinClusterError {
         "the existing coordinator is standalone and stores its blobs on a local disk; `runyard cluster \
          move-blobs DIR` moves them to a directory or an s3:// location that all coordinators will share"
     )]
-    Alone,
+    Standalone,
 }
 
 /// The result of joining a cluster.
 #[derive(Debug)]
 pub struct JoinedCluster {
     /// The cluster's ID.
-    pub group: String,
+    pub cluster_id: String,
     /// This coordinator's peer ID.
     pub peer: u64,
 }
@@ -78,7 +78,7 @@ pub async fn join(
     // Persist the idempotency key until the join completes. If the response is lost, this
     // coordinator alone can retry with the same token.
     let key_path = dir.join(IDEMPOTENCY_KEY_FILE);
-    let key = RequestKey::kept(&key_path)
+    let key = RequestKey::load_or_generate(&key_path)
         .map_err(|source| InitError::Secret { path: key_path.clone(), source })?;
     let request = EnterRequest {
         token_id: token.id.as_str().to_owned(),
@@ -93,7 +93,7 @@ pub async fn join(
         async move { client.enter(request).await }
     });
     let response = response.await.map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => JoinClusterError::Alone,
+        tonic::Code::Unimplemented => JoinClusterError::Standalone,
         _ => JoinClusterError::Refused(Box::new(status)),
     })?;
     let response = response.into_inner();
@@ -112,15 +112,15 @@ pub async fn join(
 
     // Older versions do not send the blob directory; it must then be given at startup.
     if let Ok(blob_location) = parse_location(Path::new(&response.blobs)) {
-        remember(dir, &blob_location)?;
+        record_location(dir, &blob_location)?;
     }
     let address_book_path: PathBuf = address_book::path(dir);
     address_book::write(&address_book_path, &peer_addresses)
         .map_err(|source| InitError::Secret { path: address_book_path, source })?;
-    init::found(
+    init::bootstrap_peer(
         dir,
         &PeerBootstrap {
-            group: &response.group,
+            cluster_id: &response.group,
             peer: response.peer,
             generation: response.generation,
             founders: &response.founders,
@@ -136,7 +136,7 @@ pub async fn join(
 
     // A leftover key file is harmless: it grants nothing once the coordinator has started.
     let _ = fs_err::remove_file(&key_path);
-    Ok(JoinedCluster { group: response.group, peer: response.peer })
+    Ok(JoinedCluster { cluster_id: response.group, peer: response.peer })
 }
 
 /// Derives the joining peer's ID from its idempotency key, so that retries get the same ID.
@@ -190,7 +190,7 @@ impl PeerJoinService {
 
         match key.filter(is_retry) {
             Some(key) if !token.revoked => self.join_response(derive_peer_id(&key)),
-            _ => Err(self.verifier.alarm(token, requester)),
+            _ => Err(self.verifier.reject_with_alarm(token, requester)),
         }
     }
 
@@ -200,9 +200,9 @@ impl PeerJoinService {
         let announced = view.state.peers.iter().filter(|(_, peer)| !peer.address.is_empty());
         let mut peers: BTreeMap<u64, String> =
             announced.map(|(id, peer)| (*id, peer.address.clone())).collect();
-        peers.insert(self.ctx.group.peer, self.address.clone());
+        peers.insert(self.ctx.identity.peer, self.address.clone());
 
-        let cluster = &self.ctx.group;
+        let cluster = &self.ctx.identity;
         let authorities = cluster.ca_set_for_state(&view.state);
         let authorities = authorities.map_err(|error| Status::internal(error.to_string()))?;
         let sealing_key = cluster.encryption_key_for_state(&view.state);
@@ -213,11 +213,11 @@ impl PeerJoinService {
             generation: cluster.generation,
             peer,
             founders: self.founders.clone(),
-            ca_der: authorities.shown.certificate().to_vec().into(),
-            ca_key_der: authorities.shown.key_der().to_vec().into(),
+            ca_der: authorities.current.certificate().to_vec().into(),
+            ca_key_der: authorities.current.key_der().to_vec().into(),
             peers: peers.into_iter().map(|(peer, address)| KnownPeer { peer, address }).collect(),
             sealing_key: sealing_key.expose(),
-            ca_pem: authorities.shown.to_pem(),
+            ca_pem: authorities.current.to_pem(),
             blobs: self.ctx.store.location().to_string(),
             authorities: view.state.authorities.as_deref().map(encode).unwrap_or_default().into(),
         }))
@@ -230,14 +230,14 @@ impl Group for PeerJoinService {
         &self,
         request: Request<EnterRequest>,
     ) -> Result<Response<EnterResponse>, Status> {
-        let requester = JoinRequester::of(&request, None);
-        let client_ip = admission::address(request.extensions());
-        let key = RequestKey::of(request.metadata(), &request.get_ref().token_id)?;
+        let requester = JoinRequester::from_request(&request, None);
+        let client_ip = admission::client_ip(request.extensions());
+        let key = RequestKey::from_metadata(request.metadata(), &request.get_ref().token_id)?;
         let request = request.into_inner();
-        let presented = PresentedToken::read(&request.token_id, &request.token_secret, client_ip)?;
+        let presented = PresentedToken::parse(&request.token_id, &request.token_secret, client_ip)?;
 
         // This RPC is open to anyone, so check the token before proposing anything.
-        if let Some(token) = self.verifier.look(&presented)? {
+        if let Some(token) = self.verifier.find_spent(&presented)? {
             return self.join_with_spent_token(&token, requester, key);
         }
         let cluster_version = self.ctx.replicated.local_view().state.version;
@@ -260,7 +260,7 @@ impl Group for PeerJoinService {
         {
             // Two coordinators may race with the same token, or one may send its request twice.
             let this_peer = Some(JoinedMember::Peer(peer));
-            return match self.verifier.look(&presented)? {
+            return match self.verifier.find_spent(&presented)? {
                 Some(token) if token.used_by != this_peer => {
                     self.join_with_spent_token(&token, requester, key)
                 }

@@ -51,14 +51,14 @@ impl LeaderEligibility {
 
     /// Probes the blob directory until `stop` is cancelled. If the file system hangs, so does the
     /// current probe, and no new one starts.
-    pub(crate) async fn keep(self, store: Arc<BlobStore>, stop: CancellationToken) {
+    pub(crate) async fn monitor_blob_store(self, store: Arc<BlobStore>, stop: CancellationToken) {
         let mut failures = 0_u32;
         loop {
             let started_at = Instant::now();
             let store = Arc::clone(&store);
             let result = tokio::select! {
                 // If cancelled, the blocking thread finishes by itself.
-                result = blocking(move || store.reach()) => result,
+                result = blocking(move || store.check_reachable()) => result,
                 () = stop.cancelled() => return,
             };
 
@@ -98,7 +98,7 @@ impl LeaderEligibility {
     }
 
     /// Returns the transport to the other peers.
-    pub(crate) fn links(&self) -> &PeerTransport {
+    pub(crate) fn transport(&self) -> &PeerTransport {
         &self.transport
     }
 
@@ -145,7 +145,7 @@ impl LeaderEligibility {
     /// Returns the other voters that are able to lead.
     async fn other_eligible_voters(&self) -> Vec<PeerId> {
         let Some(consensus) = self.transport.consensus() else { return Vec::new() };
-        let local_id = self.transport.own().peer;
+        let local_id = self.transport.local_peer().peer;
         let members = consensus.status().members;
         drop(consensus);
 
@@ -156,7 +156,7 @@ impl LeaderEligibility {
     }
 
     async fn is_eligible_to_lead(&self, peer: u64) -> bool {
-        if let Some(can_lead) = self.transport.told().can_lead(peer, Instant::now()) {
+        if let Some(can_lead) = self.transport.peer_health().can_lead(peer, Instant::now()) {
             return can_lead;
         }
 
@@ -223,7 +223,7 @@ mod tests {
     async fn f21_peer_with_skewed_clock_is_ineligible_to_lead() {
         let voters = [1, 2, 3];
         let (ctx, dir) = coordinator(voters.map(PeerId).to_vec()).await;
-        let own = LocalPeer { group: 7, generation: 1, peer: 1, address: String::new() };
+        let own = LocalPeer { cluster_id: 7, generation: 1, peer: 1, address: String::new() };
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
         let links = PeerTransport::new(own, identity, dir.path());
@@ -235,9 +235,9 @@ mod tests {
         let now = clocks.now();
         for before in (0..100).rev().map(|tenth| tenth * 100) {
             let mut then = now;
-            (then.steady_ms, then.wall_ms) = (now.steady_ms - before, now.wall_ms - before);
+            (then.monotonic_ms, then.wall_ms) = (now.monotonic_ms - before, now.wall_ms - before);
             for other in [2, 3] {
-                clocks.note(other, (then.wall_ms + 3_600_000).unsigned_abs(), true, then);
+                clocks.record(other, (then.wall_ms + 3_600_000).unsigned_abs(), true, then);
             }
         }
         assert!(!links.can_lead(&voters));

@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use runyard_consensus::{MembershipChange, PeerId, ProposeError};
-use runyard_leader::membership::{allows_two, joined_replacement_peers, replaced_peers};
+use runyard_leader::membership::{allows_two_voters, joined_replacement_peers, replaced_peers};
 use runyard_replication::ReplicatedState;
 use runyard_state::{Command, SetSettings};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::admin::is_heard;
+use super::admin::is_reachable;
 use super::context::ClusterContext;
 use crate::agents::service::welcome;
 use crate::grpc_status::status;
@@ -24,25 +24,27 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
     let replicated = ctx.replicated.clone();
     let mut changes = replicated.watch();
-    let mut announced_addresses = ctx.group.cluster_addresses(&ctx.replicated.local_view().state);
+    let mut announced_addresses =
+        ctx.identity.cluster_addresses(&ctx.replicated.local_view().state);
 
     loop {
         changes.mark_unchanged();
-        let addresses = ctx.group.cluster_addresses(&ctx.replicated.local_view().state);
+        let addresses = ctx.identity.cluster_addresses(&ctx.replicated.local_view().state);
         if addresses != announced_addresses {
             notify_agents(&ctx);
             announced_addresses = addresses;
         }
 
         remove_replaced_peers(&ctx).await;
-        let allows_two = allows_two(&replicated.local_view().state, &replicated.status().members);
-        replicated.consensus().allow_two(allows_two);
+        let allows_two =
+            allows_two_voters(&replicated.local_view().state, &replicated.status().members);
+        replicated.consensus().allow_two_voters(allows_two);
 
         let due_change = next_change(&replicated);
         if due_change == Some(MembershipChange::Remove(replicated.status().identity.peer)) {
             crate::tracking::prepare_hand_over(&ctx.tracking).await;
             // The next leader will remove this peer.
-            replicated.consensus().hand_over();
+            replicated.consensus().transfer_leadership();
         } else if let Some(change) = due_change {
             let (sender, receiver) = oneshot::channel();
             let on_done =
@@ -85,14 +87,14 @@ pub(crate) async fn set_allow_two_voters(
     principal: &str,
 ) -> Result<(), Status> {
     let settings = ctx.replicated.linearizable_view().await.map_err(status)?.state.settings;
-    if settings.allows_two == allow {
+    if settings.allows_two_voters == allow {
         return Ok(());
     }
 
     let command = SetSettings {
         backups: settings.backups,
         oldest_agent: settings.oldest_agent,
-        allows_two: allow,
+        allows_two_voters: allow,
         expected_revision: settings.revision,
         principal: principal.to_owned(),
     };
@@ -105,7 +107,7 @@ async fn remove_replaced_peers(ctx: &ClusterContext) {
     let removals =
         replaced_peers(&ctx.replicated.local_view().state, &ctx.replicated.status().members);
     for (successor, removal) in
-        removals.into_iter().filter(|(successor, _)| is_heard(ctx, *successor))
+        removals.into_iter().filter(|(successor, _)| is_reachable(ctx, *successor))
     {
         let peer = format!("{:016x}", removal.peer);
         match ctx.replicated.propose(Command::RemovePeer(removal)).await {
@@ -121,10 +123,13 @@ async fn remove_replaced_peers(ctx: &ClusterContext) {
 /// joined after them.
 fn notify_agents(ctx: &ClusterContext) {
     for node in ctx.replicated.local_view().state.nodes.keys() {
-        if let Some(session) = ctx.live.session(node) {
+        if let Some(session) = ctx.soft_state.session(node) {
             // An agent whose queue is full gets the addresses in its next session.
-            let _ =
-                session.send.try_send(Box::new(welcome(&ctx.replicated, &ctx.group, session.id)));
+            let _ = session.sender.try_send(Box::new(welcome(
+                &ctx.replicated,
+                &ctx.identity,
+                session.id,
+            )));
         }
     }
 }
@@ -133,7 +138,7 @@ fn notify_agents(ctx: &ClusterContext) {
 /// its vote may be needed, even to commit its own removal.
 pub(super) fn has_left(replicated: &ReplicatedState, peer: u64) -> bool {
     replicated.local_view().state.peers.get(&peer).is_some_and(|recorded| recorded.removed)
-        && !replicated.status().members.has(PeerId(peer))
+        && !replicated.status().members.contains(PeerId(peer))
 }
 
 fn next_change(replicated: &ReplicatedState) -> Option<MembershipChange> {
@@ -143,7 +148,7 @@ fn next_change(replicated: &ReplicatedState) -> Option<MembershipChange> {
     let mut peers = view.state.peers.iter();
     peers.find_map(|(id, peer)| {
         let id = PeerId(*id);
-        match (peer.removed, members.has(id)) {
+        match (peer.removed, members.contains(id)) {
             (true, true) => Some(MembershipChange::Remove(id)),
             (false, false) if !peer.address.is_empty() => Some(MembershipChange::Add(id)),
             (true | false, _) => None,

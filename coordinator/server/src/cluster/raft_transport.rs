@@ -128,7 +128,7 @@ impl PeerTransport {
         let consensus = replicated.consensus();
         let _ = self.0.disks.set(Arc::clone(disks));
         let _ = self.0.clocks.set(Arc::clone(replicated.clocks()));
-        let _ = self.0.consensus.set((consensus.inlet(), Arc::downgrade(consensus)));
+        let _ = self.0.consensus.set((consensus.input_sender(), Arc::downgrade(consensus)));
         self.0.attached.cancel();
     }
 
@@ -141,20 +141,20 @@ impl PeerTransport {
     }
 
     /// Returns the sender for Raft input; `None` before consensus has started.
-    pub(super) fn inlet(&self) -> Option<&RaftInputSender> {
+    pub(super) fn raft_input(&self) -> Option<&RaftInputSender> {
         Some(&self.0.consensus.get()?.0)
     }
 
     /// Waits for consensus to start and returns the sender for Raft input. Returns `None` if it
     /// will never start.
     pub(super) async fn wait_for_raft_input_sender(&self) -> Option<&RaftInputSender> {
-        if self.inlet().is_none() {
+        if self.raft_input().is_none() {
             self.0.rolled_back.run_until_cancelled(self.0.attached.cancelled()).await?;
         }
-        self.inlet()
+        self.raft_input()
     }
 
-    pub(crate) fn own(&self) -> &LocalPeer {
+    pub(crate) fn local_peer(&self) -> &LocalPeer {
         &self.0.local_peer
     }
 
@@ -165,16 +165,16 @@ impl PeerTransport {
 
     /// Returns a watch channel holding the leader's ID if it did not respond to the last forwarded
     /// request.
-    pub(crate) fn silent(&self) -> &watch::Sender<Option<u64>> {
+    pub(crate) fn silent_leader(&self) -> &watch::Sender<Option<u64>> {
         &self.0.silent_leader
     }
 
     /// Sets the TLS identity for new connections.
-    pub(crate) fn show(&self, identity: TlsIdentity) {
+    pub(crate) fn set_identity(&self, identity: TlsIdentity) {
         self.0.identity.store(Arc::new(identity));
     }
 
-    pub(super) fn book(&self) -> &PeerAddressBook {
+    pub(super) fn address_book(&self) -> &PeerAddressBook {
         &self.0.address_book
     }
 
@@ -223,7 +223,7 @@ impl PeerTransport {
 
     /// Returns whether `peer` accepts a new connection and responds on it. An error response counts
     /// too.
-    pub(super) async fn answers(&self, peer: u64) -> bool {
+    pub(super) async fn is_responsive(&self, peer: u64) -> bool {
         let Ok(mut client) = self.client(peer) else { return false };
         match timeout(REQUEST_TIMEOUT, client.reach(ReachRequest {})).await {
             Ok(Err(status)) => !is_transport_failure(&status),
@@ -233,7 +233,7 @@ impl PeerTransport {
     }
 
     /// Returns when this peer was last able to lead; see `LeaderEligibility`.
-    pub(crate) fn able(&self) -> Instant {
+    pub(crate) fn last_eligible_at(&self) -> Instant {
         *locked(&self.0.last_eligible_at)
     }
 
@@ -246,12 +246,13 @@ impl PeerTransport {
     /// because it would step down again immediately.
     pub(super) fn can_lead(&self, voters: &[u64]) -> bool {
         let is_in_sync =
-            |clocks: &Arc<ClockSkewDetector>| clocks.wrong(voters, clocks.now()).is_none();
-        self.able().elapsed() < ELIGIBILITY_AGE_MAX && self.0.clocks.get().is_none_or(is_in_sync)
+            |clocks: &Arc<ClockSkewDetector>| clocks.own_skew_ms(voters, clocks.now()).is_none();
+        self.last_eligible_at().elapsed() < ELIGIBILITY_AGE_MAX
+            && self.0.clocks.get().is_none_or(is_in_sync)
     }
 
     /// Returns the health that other peers have reported.
-    pub(super) fn told(&self) -> &PeerHealthTable {
+    pub(super) fn peer_health(&self) -> &PeerHealthTable {
         &self.0.peer_health
     }
 
@@ -261,12 +262,12 @@ impl PeerTransport {
     }
 
     /// Returns when `peer` last fetched a snapshot chunk.
-    pub(super) fn fetched(&self, peer: u64) -> Option<Instant> {
+    pub(super) fn last_snapshot_fetch(&self, peer: u64) -> Option<Instant> {
         locked(&self.0.snapshot_fetches).get(&peer).copied()
     }
 
     /// Returns whether `peer`'s process has exited and it has not been heard from since.
-    pub(super) fn is_gone(&self, peer: u64) -> bool {
+    pub(super) fn has_exited(&self, peer: u64) -> bool {
         locked(&self.0.exited_peers).contains(&peer)
     }
 
@@ -288,7 +289,7 @@ impl PeerTransport {
 
     /// Returns whether `peer` is unreachable because a certificate is outside its validity period,
     /// which means that one of the two clocks is wrong.
-    pub(super) fn is_untimely(&self, peer: u64) -> bool {
+    pub(super) fn has_cert_time_error(&self, peer: u64) -> bool {
         locked(&self.0.cert_time_errors).contains(&peer)
     }
 
@@ -305,12 +306,12 @@ impl PeerTransport {
 
     /// Returns a token that is cancelled when this peer learns that it was removed from the
     /// cluster.
-    pub(crate) fn left(&self) -> &CancellationToken {
+    pub(crate) fn removed(&self) -> &CancellationToken {
         &self.0.removed
     }
 
     /// Records that this peer was removed from the cluster, which is permanent.
-    pub(super) fn note_left(&self) {
+    pub(super) fn record_removal(&self) {
         if !self.0.removed.is_cancelled() {
             tracing::error!(
                 "this coordinator was removed from the cluster; stop it and delete its directory"
@@ -320,14 +321,14 @@ impl PeerTransport {
     }
 
     /// Returns the other peers' last known log progress.
-    pub(crate) fn heard(&self) -> &Arc<PeerProgressStore> {
+    pub(crate) fn peer_progress(&self) -> &Arc<PeerProgressStore> {
         &self.0.peer_progress
     }
 
     /// Returns why this peer no longer takes part, if another peer has ever reported that its disk
     /// was rolled back.
-    pub(crate) fn put_back(&self) -> Option<String> {
-        let reason = self.0.peer_progress.put_back()?;
+    pub(crate) fn rollback_message(&self) -> Option<String> {
+        let reason = self.0.peer_progress.rollback_reason()?;
         Some(format!(
             "this coordinator no longer participates in the cluster: {reason}; keep this directory until the \
              replacement is a voter"
@@ -343,7 +344,7 @@ impl PeerTransport {
     /// rollback.
     fn handle_peer_rejection(&self, refusal: &Status) {
         if removed_members::is_refusal(refusal.metadata().as_ref()) {
-            self.note_left();
+            self.record_removal();
         }
         if rollback_detection::is_refusal(refusal.metadata()) && !self.0.rolled_back.is_cancelled()
         {
@@ -356,10 +357,14 @@ impl PeerTransport {
 
     /// Sends a hello to all other peers before any Raft message. A peer whose disk was rolled back
     /// finds out here, before it can vote.
-    pub(crate) async fn greet(&self, status: &runyard_consensus::RaftStatus) {
+    pub(crate) async fn greet_peers(&self, status: &runyard_consensus::RaftStatus) {
         let progress = PeerProgress::from(status);
-        let other_peers =
-            self.0.address_book.all().into_keys().filter(|peer| *peer != self.0.local_peer.peer);
+        let other_peers = self
+            .0
+            .address_book
+            .entries()
+            .into_keys()
+            .filter(|peer| *peer != self.0.local_peer.peer);
         let hellos = other_peers.map(|peer| async move {
             let hello = tokio_stream::once(self.0.local_peer.hello(peer, progress));
             let mut client = self.client(peer)?;
@@ -376,9 +381,9 @@ impl PeerTransport {
     }
 
     /// Reports `peer` as unreachable, so that Raft retransmits messages that may have been lost.
-    pub(super) fn unreachable(&self, peer: u64) {
-        if let Some(inlet) = self.inlet() {
-            inlet.unreachable(PeerId(peer));
+    pub(super) fn report_unreachable(&self, peer: u64) {
+        if let Some(inlet) = self.raft_input() {
+            inlet.report_unreachable(PeerId(peer));
         }
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn is_refusal(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the error that a removed coordinator gives its clients, listing the others' addresses.
-pub(super) fn elsewhere(state: &State, local_id: u64) -> Status {
+pub(super) fn use_another_coordinator_error(state: &State, local_id: u64) -> Status {
     let other_peers = state.peers.iter().filter(|(id, peer)| **id != local_id && !peer.removed);
     let addresses: Vec<&str> =
         other_peers.filter_map(|(_, peer)| peer.addresses.first()).map(String::as_str).collect();
@@ -121,7 +121,7 @@ mod tests {
         {
             state.peers.insert_mut(id, known);
         }
-        let told = elsewhere(&state, 1);
+        let told = use_another_coordinator_error(&state, 1);
         assert!(told.message().ends_with("(c:1)"), "{told}");
     }
 }

@@ -85,7 +85,7 @@ impl PeerProgressStore {
 
     /// Validates a peer's hello by calling `validate` with its last known progress, and records the
     /// result.
-    pub(super) fn greet(
+    pub(super) fn record_hello(
         &self,
         peer: u64,
         validate: impl FnOnce(Option<PeerProgress>) -> Result<PeerProgress, PeerHandshakeError>,
@@ -115,12 +115,12 @@ impl PeerProgressStore {
     }
 
     /// Advances a peer's durable index.
-    pub(super) fn note(&self, peer: u64, committed_index: u64) {
+    pub(super) fn advance_index(&self, peer: u64, committed_index: u64) {
         let mut state = self.state();
         if let Some(progress) = state.file.peers.get_mut(&peer)
-            && progress.kept_index < committed_index
+            && progress.committed_index < committed_index
         {
-            progress.kept_index = committed_index;
+            progress.committed_index = committed_index;
             state.is_dirty = true;
         }
     }
@@ -132,7 +132,7 @@ impl PeerProgressStore {
 
     /// Returns why this coordinator no longer takes part, if it was told that its disk was rolled
     /// back.
-    pub(super) fn put_back(&self) -> Option<String> {
+    pub(super) fn rollback_reason(&self) -> Option<String> {
         self.state().file.rollback_reason.clone()
     }
 
@@ -162,7 +162,7 @@ impl PeerProgressStore {
     }
 
     /// Saves periodically until `stop` is cancelled, then saves once more.
-    pub(crate) async fn keep(self: Arc<Self>, stop: CancellationToken) {
+    pub(crate) async fn save_periodically(self: Arc<Self>, stop: CancellationToken) {
         loop {
             let is_stopping =
                 stop.run_until_cancelled(tokio::time::sleep(SAVE_INTERVAL)).await.is_none();
@@ -192,10 +192,10 @@ pub(super) fn is_refusal(metadata: &MetadataMap) -> bool {
 mod tests {
     use super::*;
 
-    const BEFORE: PeerProgress = PeerProgress { start_count: 3, term: 9, kept_index: 500 };
+    const BEFORE: PeerProgress = PeerProgress { start_count: 3, term: 9, committed_index: 500 };
 
     fn behind(before: Option<PeerProgress>) -> Result<PeerProgress, PeerHandshakeError> {
-        let now = PeerProgress { kept_index: 400, ..BEFORE };
+        let now = PeerProgress { committed_index: 400, ..BEFORE };
         Err(PeerHandshakeError::Behind { peer: 2, before: before.expect("it is known"), now })
     }
 
@@ -203,14 +203,14 @@ mod tests {
     fn f6_recorded_peer_progress_survives_restart() {
         let dir = tempfile::tempdir().expect("a folder");
         let logs = PeerProgressStore::open(dir.path(), 1);
-        logs.greet(2, |_| Ok(BEFORE)).expect("heard");
-        logs.note(2, 600);
-        logs.note(2, 550);
+        logs.record_hello(2, |_| Ok(BEFORE)).expect("heard");
+        logs.advance_index(2, 600);
+        logs.advance_index(2, 550);
         logs.save();
 
         let again = PeerProgressStore::open(dir.path(), 1);
-        let state = PeerProgress { kept_index: 600, ..BEFORE };
-        let refused = again.greet(2, |before| {
+        let state = PeerProgress { committed_index: 600, ..BEFORE };
+        let refused = again.record_hello(2, |before| {
             assert_eq!(before, Some(state));
             behind(before)
         });
@@ -218,7 +218,7 @@ mod tests {
         assert!(PeerProgressStore::open(dir.path(), 1).is_behind(2));
         // A new generation has different logs.
         let anew = PeerProgressStore::open(dir.path(), 2);
-        anew.greet(2, |before| before.map_or(Ok(BEFORE), |state| panic!("{state:?}")))
+        anew.record_hello(2, |before| before.map_or(Ok(BEFORE), |state| panic!("{state:?}")))
             .expect("heard");
     }
 
@@ -229,11 +229,11 @@ mod tests {
         logs.record_disk_rollback("it has less");
         logs.save();
         assert_eq!(
-            PeerProgressStore::open(dir.path(), 1).put_back().as_deref(),
+            PeerProgressStore::open(dir.path(), 1).rollback_reason().as_deref(),
             Some("it has less")
         );
-        assert_eq!(PeerProgressStore::open(dir.path(), 2).put_back(), None);
+        assert_eq!(PeerProgressStore::open(dir.path(), 2).rollback_reason(), None);
         fs_err::write(dir.path().join("heard.json"), "{").expect("written");
-        assert_eq!(PeerProgressStore::open(dir.path(), 1).put_back(), None);
+        assert_eq!(PeerProgressStore::open(dir.path(), 1).rollback_reason(), None);
     }
 }

@@ -26,27 +26,29 @@ use super::forwarded_caller;
 use super::membership::has_left;
 use super::raft_transport::PeerTransport;
 use super::removed_members::{self, PeerRemovalRequest};
-use super::scoped_response::{is_grpc, refused, unavailable, unavailable_not_executed, until};
+use super::scoped_response::{
+    end_on_cancel, is_grpc, refused, unavailable, unavailable_not_executed,
+};
 use crate::admission::AdmissionControl;
 use crate::admission::disks::DiskMonitor;
 use crate::admission::readiness::readiness;
-use crate::http_error::refuse;
+use crate::http_error::status_response;
 use crate::mlflow_error::from_router_error;
 use crate::mlflow_policy;
-use crate::rpc_policy::gives_back;
+use crate::rpc_policy::is_exempt_from_memory_limit;
 
 /// The current leader, as last reported by Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct LeaderInfo {
     pub(crate) term: u64,
     pub(crate) peer: Option<u64>,
-    pub(crate) is_own: bool,
+    pub(crate) is_local: bool,
 }
 
 impl From<&CoreStatus> for LeaderInfo {
     fn from(status: &CoreStatus) -> Self {
         let peer = status.leader.map(|peer| peer.0);
-        Self { term: status.term, peer, is_own: status.role == RaftRole::Leader }
+        Self { term: status.term, peer, is_local: status.role == RaftRole::Leader }
     }
 }
 
@@ -82,7 +84,7 @@ pub(crate) struct LeaderRouter {
     replicated: ReplicatedState,
     admission: Arc<AdmissionControl>,
     disks: Arc<DiskMonitor>,
-    group: Arc<ClusterIdentity>,
+    identity: Arc<ClusterIdentity>,
     /// Permits for requests that are waiting for a leader.
     waiting_permits: Arc<Semaphore>,
 }
@@ -113,13 +115,13 @@ impl LeaderRouter {
             replicated: ctx.replicated.clone(),
             admission: Arc::clone(&ctx.admission),
             disks: Arc::clone(&ctx.disks),
-            group: Arc::clone(&ctx.group),
+            identity: Arc::clone(&ctx.identity),
             waiting_permits: Arc::new(Semaphore::new(WAITING_REQUESTS_MAX)),
         }
     }
 
     /// Switches to a new route, cancelling the requests started under the previous one.
-    pub(crate) fn take(&self, route: RequestRoute) {
+    pub(crate) fn set_route(&self, route: RequestRoute) {
         tracing::info!(seat = ?route, "request routing changed");
         let previous = self.route.swap(Arc::new((route, CancellationToken::new())));
         previous.1.cancel();
@@ -167,7 +169,7 @@ impl LeaderRouter {
             // Health probes describe this peer, so they are never forwarded.
             "/healthz" => return Response::new(Body::from("ok\n")),
             "/readyz" => {
-                return match readiness(&self.replicated.status(), &self.disks, &self.group) {
+                return match readiness(&self.replicated.status(), &self.disks, &self.identity) {
                     Ok(body) => Response::new(Body::from(body)),
                     Err(reason) => unavailable(false, reason.trim_end()),
                 };
@@ -180,10 +182,10 @@ impl LeaderRouter {
         if !is_forwarded && !is_leader {
             // Forwarding uses memory here too. Agents are exempt from the check.
             if is_user
-                && !gives_back(request.uri().path())
+                && !is_exempt_from_memory_limit(request.uri().path())
                 && let Err(status) = self.admission.check_memory()
             {
-                return if is_grpc { status.into_http() } else { refuse(status) };
+                return if is_grpc { status.into_http() } else { status_response(status) };
             }
 
             removal = PeerRemovalRequest::read(&mut request).await;
@@ -193,7 +195,7 @@ impl LeaderRouter {
             {
                 return removed_member_response;
             }
-            request = match self.reads.answer(request).await {
+            request = match self.reads.try_serve(request).await {
                 Ok(response) => return response,
                 Err(request) => request,
             };
@@ -219,7 +221,7 @@ impl LeaderRouter {
                 tokio::select! {
                     // On cancellation the handler is dropped, as if the client had disconnected.
                     result = handler => match result {
-                        Ok(response) => until(response, route_ended),
+                        Ok(response) => end_on_cancel(response, route_ended),
                         Err(never) => match never {},
                     },
                     () = route_ended.cancelled() => {
@@ -236,7 +238,7 @@ impl LeaderRouter {
             RequestRoute::Forward(leader) => {
                 let response = self.forwarder.forward(*leader, request, route_ended).await;
                 if removed_members::is_refusal(response.headers()) {
-                    self.transport.note_left();
+                    self.transport.record_removal();
                 }
                 // A removal request may have failed because the removal itself cut the connection.
                 if response.headers().contains_key("grpc-status") {
@@ -271,7 +273,7 @@ impl LeaderRouter {
             let route = self.route.load_full();
             let is_leaderless = match route.0 {
                 RequestRoute::Local(_) => false,
-                RequestRoute::Forward(leader) => self.transport.is_gone(leader),
+                RequestRoute::Forward(leader) => self.transport.has_exited(leader),
                 RequestRoute::Unavailable(_) => true,
             };
             if !is_leaderless {
@@ -285,7 +287,7 @@ impl LeaderRouter {
             tokio::select! {
                 // All branches are cancel-safe.
                 () = route.1.cancelled() => {}
-                () = self.transport.left().cancelled() => return route,
+                () = self.transport.removed().cancelled() => return route,
                 () = sleep_until(deadline) => return route,
             }
         }
@@ -298,24 +300,27 @@ impl LeaderRouter {
         removal: Option<&PeerRemovalRequest>,
         is_grpc: bool,
     ) -> Option<Response<Body>> {
-        let local_id = self.transport.own().peer;
+        let local_id = self.transport.local_peer().peer;
         let has_left = |peer| {
             has_left(&self.replicated, peer)
-                || (peer == local_id && self.transport.left().is_cancelled())
+                || (peer == local_id && self.transport.removed().is_cancelled())
         };
 
         match removal {
             Some(removal) if has_left(removal.peer) => {
-                Some(self.reads.ask(removal.as_status()).await)
+                Some(self.reads.serve_from_local_state(removal.as_status()).await)
             }
             _ if has_left(local_id) => {
                 // Delay the error so that the listener can first close the connections of
                 // multi-endpoint clients. They then retry on another coordinator.
-                self.transport.note_left();
+                self.transport.record_removal();
                 sleep(DISCONNECT_DELAY).await;
                 Some(refused(
                     is_grpc,
-                    &removed_members::elsewhere(&self.replicated.local_view().state, local_id),
+                    &removed_members::use_another_coordinator_error(
+                        &self.replicated.local_view().state,
+                        local_id,
+                    ),
                 ))
             }
             _ => None,
@@ -334,17 +339,17 @@ pub(crate) async fn hand_over(
     leader: &mut watch::Receiver<LeaderInfo>,
 ) {
     let has_other_voters = replicated.status().members.voters.len() > 1;
-    if !has_other_voters || !leader.borrow().is_own {
+    if !has_other_voters || !leader.borrow().is_local {
         return;
     }
 
     let deadline = tokio::time::Instant::now() + HAND_OVER_TIMEOUT;
     // If consensus has stopped, the others miss its heartbeats and elect a leader anyway.
     while tokio::time::Instant::now() < deadline && !replicated.status().stopped {
-        replicated.consensus().hand_over();
+        replicated.consensus().transfer_leadership();
         // A leader that has just stepped down does not know its successor yet, so wait for both.
         let successor_known =
-            leader.wait_for(|leader_info| !leader_info.is_own && leader_info.peer.is_some());
+            leader.wait_for(|leader_info| !leader_info.is_local && leader_info.peer.is_some());
         match tokio::time::timeout(HAND_OVER_RETRY_INTERVAL, successor_known).await {
             Ok(Ok(leader_info)) => {
                 let peer = leader_info.peer.unwrap_or_default();
@@ -370,7 +375,7 @@ mod tests {
     use runyard_transport::ca::Ca;
 
     use super::*;
-    use crate::cluster::follower_reads::STALE;
+    use crate::cluster::follower_reads::STALE_READ_HEADER;
     use crate::cluster::handshake::LocalPeer;
     use crate::context::ServerContext;
     use crate::startup::routes;
@@ -383,7 +388,7 @@ mod tests {
     }
 
     fn build_leader_router(ctx: &ServerContext, dir: &Path) -> LeaderRouter {
-        let own = LocalPeer { group: 7, generation: 1, peer: 1, address: String::new() };
+        let own = LocalPeer { cluster_id: 7, generation: 1, peer: 1, address: String::new() };
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
         let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
         let links = PeerTransport::new(own, identity, dir);
@@ -399,13 +404,13 @@ mod tests {
     async fn f12_request_without_leader_waits_for_next_leader() {
         let (switch, _dir) = switch().await;
         for before in [RequestRoute::Unavailable("nobody leads"), RequestRoute::Forward(2)] {
-            switch.take(before);
+            switch.set_route(before);
             // The leader's exit is detected before a new leader is elected.
             switch.transport.record_peer_exit(2);
             let next = async {
-                switch.take(RequestRoute::Unavailable("this one takes over"));
+                switch.set_route(RequestRoute::Unavailable("this one takes over"));
                 tokio::task::yield_now().await;
-                switch.take(RequestRoute::Local(Router::new().fallback(async || "led")));
+                switch.set_route(RequestRoute::Local(Router::new().fallback(async || "led")));
             };
             // Poll the request first.
             let (answer, ()) = tokio::join!(biased; switch.handle(call()), next);
@@ -424,7 +429,7 @@ mod tests {
         };
         // The leader does not respond.
         for seat in [RequestRoute::Forward(2), RequestRoute::Unavailable("nobody leads")] {
-            switch.take(seat);
+            switch.set_route(seat);
             let told = ask(&stage.token).await;
             assert_eq!(told.status(), 200);
             let told = told.into_body().collect().await.expect("an answer").to_bytes();
@@ -446,10 +451,10 @@ mod tests {
     #[tokio::test]
     async fn f18_removed_peer_rejects_requests_immediately() {
         let (switch, _dir) = switch().await;
-        switch.transport.note_left();
+        switch.transport.record_removal();
         let mut stale = Request::post("/runyard.v1.Runs/List").body(Body::empty()).expect("a call");
         stale.headers_mut().insert("content-type", "application/grpc".parse().expect("a value"));
-        stale.headers_mut().insert(STALE, "1".parse().expect("a value"));
+        stale.headers_mut().insert(STALE_READ_HEADER, "1".parse().expect("a value"));
         for call in [call(), stale] {
             let answer = switch.handle(call).await;
             assert_eq!(answer.headers()["grpc-status"], "9", "a failed precondition");

@@ -49,7 +49,10 @@ pub(super) fn refused(is_grpc: bool, status: &Status) -> Response<Body> {
 
 /// Wraps `response` so that it ends early if `route_ended` is cancelled or its source fails. gRPC clients
 /// then get a retryable status.
-pub(super) fn until(response: Response<Body>, route_ended: &CancellationToken) -> Response<Body> {
+pub(super) fn end_on_cancel(
+    response: Response<Body>,
+    route_ended: &CancellationToken,
+) -> Response<Body> {
     if response.body().is_end_stream() {
         return response;
     }
@@ -132,7 +135,7 @@ mod tests {
         let (send, receive) = mpsc::channel(4);
         let body = Body::from_stream(ReceiverStream::new(receive).boxed());
         let response = Response::builder().header(CONTENT_TYPE, kind).body(body).expect("made");
-        (send, until(response, over))
+        (send, end_on_cancel(response, over))
     }
 
     #[tokio::test]

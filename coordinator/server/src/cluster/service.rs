@@ -29,7 +29,7 @@ use super::membership::has_left;
 use super::raft_transport::PeerTransport;
 use super::{blob_migration, collection_hold, removed_members, rollback_detection, snapshots};
 use crate::audit::AuditLog;
-use crate::audit::stream::of_folder;
+use crate::audit::stream::stream_dir;
 use crate::grpc_status::status;
 
 /// How long a digest request waits for this peer to reach the leader's index and snapshot its state
@@ -43,7 +43,7 @@ pub(crate) struct PeerService {
     replicated: ReplicatedState,
     clock_gossip: ClockGossipReceiver,
     audit: Arc<AuditLog>,
-    group: Arc<ClusterIdentity>,
+    identity: Arc<ClusterIdentity>,
     ctx: ClusterContext,
 }
 
@@ -54,7 +54,7 @@ impl PeerService {
             replicated: ctx.replicated.clone(),
             clock_gossip: ClockGossipReceiver::new(ctx.replicated.clone()),
             audit: Arc::clone(&ctx.audit),
-            group: Arc::clone(&ctx.group),
+            identity: Arc::clone(&ctx.identity),
             ctx: ctx.clone(),
         }
     }
@@ -62,7 +62,7 @@ impl PeerService {
     /// Returns the calling peer's ID from its certificate. Rejects peers that have left the
     /// cluster.
     fn authenticate_peer<T>(&self, request: &Request<T>) -> Result<u64, Status> {
-        let info = ConnectInfo::of(request);
+        let info = ConnectInfo::from_request(request);
         let Some(ConnectInfo { identity: ClientIdentity::Peer { id, .. }, .. }) = info else {
             return Err(Status::permission_denied(
                 "only peers of the cluster may use this service",
@@ -76,11 +76,12 @@ impl PeerService {
 
     fn accept_hello(&self, hello: &Envelope, peer: u64) -> Result<(), PeerHandshakeError> {
         let is_removed = has_left(&self.replicated, peer);
-        let validate =
-            |last_progress| self.transport.own().judge(hello, peer, last_progress, is_removed);
-        self.transport.heard().greet(peer, validate)?;
+        let validate = |last_progress| {
+            self.transport.local_peer().validate_hello(hello, peer, last_progress, is_removed)
+        };
+        self.transport.peer_progress().record_hello(peer, validate)?;
         self.transport.record_peer_hello(peer);
-        self.transport.book().note(peer, &hello.address);
+        self.transport.address_book().record_address(peer, &hello.address);
         Ok(())
     }
 }
@@ -125,7 +126,8 @@ impl Peer for PeerService {
         request: Request<AuditRequest>,
     ) -> Result<Response<Self::AuditStream>, Status> {
         self.authenticate_peer(&request)?;
-        let entries = of_folder(self.audit.dir(), self.transport.own().peer, request.get_ref())?;
+        let entries =
+            stream_dir(self.audit.dir(), self.transport.local_peer().peer, request.get_ref())?;
         Ok(Response::new(ReceiverStream::new(entries)))
     }
 
@@ -141,7 +143,7 @@ impl Peer for PeerService {
         if !hello.is_second {
             // The peer's earlier responses may have been lost with its previous stream, so have
             // Raft retransmit.
-            self.transport.unreachable(peer);
+            self.transport.report_unreachable(peer);
         }
 
         let mut received = 0;
@@ -159,9 +161,9 @@ impl Peer for PeerService {
             }
 
             if !hello.is_second {
-                self.transport.heard().note(peer, envelope.kept_index);
-                self.clock_gossip.hear(peer, &envelope);
-                self.transport.told().note(peer, &envelope, Instant::now());
+                self.transport.peer_progress().advance_index(peer, envelope.kept_index);
+                self.clock_gossip.record_readings(peer, &envelope);
+                self.transport.peer_health().record(peer, &envelope, Instant::now());
             }
             raft_input.receive(envelope.message.into());
             received += 1;
@@ -220,7 +222,7 @@ impl Peer for PeerService {
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<Renewed>, Status> {
         self.authenticate_peer(&request)?;
-        let until_ms = self.group.certificates.renew().await.map_err(Status::unavailable)?;
+        let until_ms = self.identity.certificates.renew().await.map_err(Status::unavailable)?;
         Ok(Response::new(Renewed { until_ms }))
     }
 
@@ -229,7 +231,7 @@ impl Peer for PeerService {
         request: Request<CertificatesRequest>,
     ) -> Result<Response<ShownCertificates>, Status> {
         self.authenticate_peer(&request)?;
-        Ok(Response::new(self.group.certificates.shown()))
+        Ok(Response::new(self.identity.certificates.presented()))
     }
 
     async fn reach(&self, request: Request<ReachRequest>) -> Result<Response<Reached>, Status> {

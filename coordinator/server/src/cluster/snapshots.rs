@@ -15,7 +15,7 @@ use tonic::Status;
 use super::raft_transport::PeerTransport;
 
 /// Bytes per message. An interrupted transfer resumes after the last complete chunk.
-const CHUNK: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// Bytes per disk write. Writes are batched because handing off to a blocking thread is slow on a
 /// busy host.
 const WRITE_BATCH_BYTES: usize = 1 << 20;
@@ -30,33 +30,33 @@ const STALLED_ATTEMPTS_MAX: u32 = 10;
 /// Downloads a snapshot that the leader offered. Each attempt resumes where the previous one
 /// stopped, even across a restart of this coordinator.
 pub(super) async fn fetch(transport: PeerTransport, leader: u64, mut download: SnapshotDownload) {
-    let (index, bytes) = (download.mark().index, download.mark().bytes);
+    let (index, bytes) = (download.meta().index, download.meta().bytes);
     let resume = blocking(move || {
-        if let Err(error) = download.take_up() {
+        if let Err(error) = download.resume() {
             tracing::warn!(index, %error, "cannot resume partial snapshot download");
         }
         download
     });
     let Ok(mut download) = resume.await else { return };
-    tracing::info!(index, bytes, arrived = download.arrived(), "downloading snapshot");
+    tracing::info!(index, bytes, arrived = download.received_bytes(), "downloading snapshot");
 
     let mut stalled_attempts = 0;
-    while !download.is_whole() {
-        let previous_offset = download.arrived();
+    while !download.is_complete() {
+        let previous_offset = download.received_bytes();
         let (returned_download, result) = transfer(&transport, leader, download).await;
         // The download is lost only if the writer thread failed or the data is corrupt.
         let Some(returned_download) = returned_download else { return };
         download = returned_download;
         if let Err(status) = result {
-            tracing::info!(index, arrived = download.arrived(), %status, "snapshot download interrupted");
+            tracing::info!(index, arrived = download.received_bytes(), %status, "snapshot download interrupted");
         }
 
         stalled_attempts =
-            if download.arrived() > previous_offset { 0 } else { stalled_attempts + 1 };
+            if download.received_bytes() > previous_offset { 0 } else { stalled_attempts + 1 };
         if stalled_attempts >= STALLED_ATTEMPTS_MAX {
             return;
         }
-        if !download.is_whole() {
+        if !download.is_complete() {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
@@ -73,8 +73,10 @@ async fn transfer(
     leader: u64,
     mut download: SnapshotDownload,
 ) -> (Option<SnapshotDownload>, Result<(), Status>) {
-    let request =
-        SnapshotRequest { mark: download.mark().to_bytes().into(), offset: download.arrived() };
+    let request = SnapshotRequest {
+        mark: download.meta().to_bytes().into(),
+        offset: download.received_bytes(),
+    };
     let open_stream = async {
         Ok(transport.snapshot_transfer_client(leader)?.snapshot(request).await?.into_inner())
     };
@@ -157,7 +159,7 @@ fn send_chunks(
     sender: &mpsc::Sender<Result<SnapshotChunk, Status>>,
 ) -> std::io::Result<()> {
     loop {
-        let data = file.read(offset, CHUNK)?;
+        let data = file.read(offset, CHUNK_BYTES)?;
         transport.record_snapshot_fetch(recipient);
         offset += data.len() as u64;
         let is_at_end = data.is_empty();
@@ -170,17 +172,18 @@ fn send_chunks(
 
 /// Reports a failed transfer to Raft once `peer` stops fetching an offered snapshot. Until then,
 /// Raft sends that peer nothing else.
-pub(super) async fn watch(transport: PeerTransport, peer: u64) {
+pub(super) async fn report_when_stalled(transport: PeerTransport, peer: u64) {
     let offered_at = Instant::now();
     loop {
-        let last_active_at = transport.fetched(peer).map_or(offered_at, |at| at.max(offered_at));
+        let last_active_at =
+            transport.last_snapshot_fetch(peer).map_or(offered_at, |at| at.max(offered_at));
         if last_active_at.elapsed() >= IDLE_TIMEOUT {
             break;
         }
         tokio::time::sleep_until(last_active_at + IDLE_TIMEOUT).await;
     }
 
-    if let Some(raft_input) = transport.inlet() {
+    if let Some(raft_input) = transport.raft_input() {
         // This has no effect if the snapshot was already installed.
         raft_input.report_snapshot_delivery(PeerId(peer), false);
     }

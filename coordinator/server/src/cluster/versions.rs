@@ -89,7 +89,7 @@ fn save_backup(
 
 /// Raises a brand-new cluster to this binary's state version. A cluster with no history has no need
 /// to downgrade.
-pub(crate) async fn begin(replicated: &ReplicatedState) {
+pub(crate) async fn upgrade_new_cluster(replicated: &ReplicatedState) {
     let view = replicated.local_view();
     let is_new = view.state.events.is_empty() && view.state.tokens.is_empty();
     if !is_new || view.state.version >= STATE_VERSION {
@@ -104,7 +104,7 @@ pub(crate) async fn begin(replicated: &ReplicatedState) {
 
 /// Returns the highest state version that all coordinators support, and the highest that any of
 /// them supports.
-pub(crate) fn known(state: &State) -> (u32, u32) {
+pub(crate) fn supported_state_versions(state: &State) -> (u32, u32) {
     let peers = state.peers.values().filter(|peer| !peer.removed && !peer.address.is_empty());
     peers.fold((STATE_VERSION, STATE_VERSION), |(lowest, highest), peer| {
         (lowest.min(peer.max_state_version()), highest.max(peer.max_state_version()))
@@ -123,7 +123,7 @@ pub(crate) async fn finalize(
 ) -> Result<(), Status> {
     let oldest_agent = oldest_agent.map(parse_oldest_agent).transpose()?;
     let view = replicated.linearizable_view().await.map_err(status)?;
-    let (_, version) = known(&view.state);
+    let (_, version) = supported_state_versions(&view.state);
     // This leader would halt at the first entry after the version change.
     if version > STATE_VERSION {
         return Err(Status::failed_precondition(format!(
@@ -137,10 +137,19 @@ pub(crate) async fn finalize(
     replicated.propose(Command::SetVersion(command)).await.map_err(status)?;
 
     if oldest_agent.is_some() {
-        let ClusterSettings { revision: expected_revision, backups, allows_two, .. } =
-            replicated.local_view().state.settings;
-        let command =
-            SetSettings { backups, oldest_agent, allows_two, expected_revision, principal };
+        let ClusterSettings {
+            revision: expected_revision,
+            backups,
+            allows_two_voters: allows_two,
+            ..
+        } = replicated.local_view().state.settings;
+        let command = SetSettings {
+            backups,
+            oldest_agent,
+            allows_two_voters: allows_two,
+            expected_revision,
+            principal,
+        };
         replicated.propose(Command::SetSettings(command)).await.map_err(status)?;
     }
     Ok(())

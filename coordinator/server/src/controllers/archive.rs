@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use runyard_history::archive::write::append;
 use runyard_leader::requeue::Requeue;
-use runyard_leader::retention::{ArchiveBatch, RetentionPolicy, leaving};
+use runyard_leader::retention::{ArchiveBatch, RetentionPolicy, next_archive_batch};
 use runyard_replication::ProposalError;
 use runyard_state::Command;
 use runyard_support::wall_ms;
@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let mut blocked_projects = BTreeSet::new();
     let mut view = ctx.replicated.local_view();
-    while let Some(batch) = leaving(&view.state, &blocked_projects, RETENTION) {
+    while let Some(batch) = next_archive_batch(&view.state, &blocked_projects, RETENTION) {
         drop(view);
         let project = batch.project.clone();
         if !archive_batch(&ctx, batch).await? {
@@ -50,7 +50,7 @@ async fn archive_batch(ctx: &ControllerContext, batch: ArchiveBatch) -> Result<b
     let (store, shared_batch) = (Arc::clone(&ctx.store), Arc::clone(&batch));
     let appended = blocking(move || {
         let at_ms = wall_ms();
-        append(&store, &shared_batch.project, &shared_batch.archive, shared_batch.parts(), at_ms)
+        append(&store, &shared_batch.project, &shared_batch.archive, shared_batch.records(), at_ms)
     });
     let appended = appended.await.map_err(grpc_status::task_failed("archive runs"))?;
 
@@ -119,16 +119,16 @@ mod tests {
             let attempt = env.place(&key.to_string(), &["n1"]);
             env.finish(attempt, Outcome::Succeeded, 0, Default::default());
             most = most.max(env.state.tasks[&key].attempts.len());
-            if let Some(leaving) = leaving(&env.state, &BTreeSet::new(), RETENTION) {
+            if let Some(leaving) = next_archive_batch(&env.state, &BTreeSet::new(), RETENTION) {
                 let written =
-                    append(&store, &leaving.project, &leaving.archive, leaving.parts(), 7);
+                    append(&store, &leaving.project, &leaving.archive, leaving.records(), 7);
                 let command = leaving.command(written.expect("it is written"));
                 env.ok(Command::ArchiveRuns(command));
                 parts += 1;
             }
         }
         assert!(most <= 1_001 && parts == 2, "{most} attempts at once, {parts} parts");
-        let left = env.state.tasks[&key].earlier.clone().expect("some left");
+        let left = env.state.tasks[&key].archived_attempts.clone().expect("some left");
         let archive = env.state.archives.first().expect("an archive").1;
         let found = replica_at(&store, &key.project, archive, left.offset).expect("it is whole");
         let numbers: Vec<u32> = found.attempts.iter().map(|attempt| attempt.number).collect();
@@ -182,8 +182,9 @@ mod tests {
             principal: "ada".to_owned(),
         }));
         env.finish(last, Outcome::Succeeded, 0, Default::default());
-        let leaving = leaving(&env.state, &BTreeSet::new(), RETENTION).expect("it is over");
-        let written = append(&store, &leaving.project, &leaving.archive, leaving.parts(), 7);
+        let leaving =
+            next_archive_batch(&env.state, &BTreeSet::new(), RETENTION).expect("it is over");
+        let written = append(&store, &leaving.project, &leaving.archive, leaving.records(), 7);
         env.ok(Command::ArchiveRuns(leaving.command(written.expect("it is written"))));
         assert!(env.state.tasks.is_empty(), "the whole replica has left");
 
@@ -214,13 +215,13 @@ mod tests {
             .propose(Command::ArchiveRuns(ArchiveRuns {
                 project: lost.clone(),
                 runs: Vec::new(),
-                copies: Digest::of(b""),
+                copied_digest: Digest::of(b""),
                 events_to: (0, 0),
                 from: 0,
                 to: 1,
                 manifest: Digest::of(b"gone"),
                 replicas: Vec::new(),
-                behind: None,
+                base_manifest: None,
             }))
             .await;
         let axis = |count: u32| (0..count).map(|n| n.to_string()).collect::<Vec<_>>().join(", ");

@@ -54,8 +54,8 @@ async fn follow_schedule(ctx: &ControllerContext, stop: &CancellationToken) {
     loop {
         let state = Arc::clone(&ctx.replicated.local_view().state);
         let schedule = state.settings.backups;
-        let last_due = state.backups.made.as_ref().map(|backup| backup.due);
-        let supports_backups = state.saves_itself();
+        let last_due = state.backups.last_completed.as_ref().map(|backup| backup.due);
+        let supports_backups = state.makes_scheduled_backups();
         // Holding this version of the state while sleeping would keep deleted data in memory.
         drop(state);
 
@@ -64,8 +64,8 @@ async fn follow_schedule(ctx: &ControllerContext, stop: &CancellationToken) {
             // An older binary could not read the command that records the backup.
             _ if !supports_backups => POLL_INTERVAL,
             BackupAction::Never => POLL_INTERVAL,
-            BackupAction::In(wait) => wait.min(POLL_INTERVAL),
-            BackupAction::Make(due) => {
+            BackupAction::Wait(wait) => wait.min(POLL_INTERVAL),
+            BackupAction::Create(due) => {
                 let next_attempt =
                     failed_at.map_or(not_before, |at: Instant| not_before.max(at + RETRY_INTERVAL));
                 if Instant::now() >= next_attempt {
@@ -88,7 +88,7 @@ async fn follow_schedule(ctx: &ControllerContext, stop: &CancellationToken) {
         let prune_inputs = Some((last_due, schedule.keep));
         if last_pruned_for != prune_inputs && Instant::now() >= not_before {
             let (ctx, keep) = (ctx.clone(), schedule.keep);
-            let prune_old = move || prune(&ctx.store, &ctx.group, keep).map_err(Box::new);
+            let prune_old = move || prune(&ctx.store, &ctx.identity, keep).map_err(Box::new);
             match blocking(prune_old).await {
                 Ok(Ok(())) => last_pruned_for = prune_inputs,
                 Ok(Err(error)) => tracing::warn!(%error, "failed to prune old backups"),
@@ -127,7 +127,7 @@ async fn wait_for_schedule_change(ctx: &ControllerContext, current: &BackupSched
 async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
     let hold = ctx.store.hold_collection().await;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let (store, cluster) = (Arc::clone(&ctx.store), Arc::clone(&ctx.group));
+    let (store, cluster) = (Arc::clone(&ctx.store), Arc::clone(&ctx.identity));
     let created = blocking(move || {
         let _hold = hold;
         // The last step of a move would miss the backup.
@@ -186,19 +186,19 @@ mod tests {
 
         save(&ctx.controller_context(), due).await.expect("saved");
         let backups = ctx.replicated.local_view().state.backups.clone();
-        let made = backups.made.expect("it is told");
+        let made = backups.last_completed.expect("it is told");
         assert_eq!((made.file.as_str(), backups.trouble), ("20270115T080000Z-1.backup", None));
         // The previous leader wrote the backup but could not record it.
         let view = ctx.replicated.linearizable_view().await.expect("a view");
         assert!(
             view.index > runyard_backup::inspect(&folder.join(&made.file)).expect("whole").index
         );
-        assert_eq!(create_scheduled(&ctx.store, &ctx.group, &view, due).expect("found"), made);
+        assert_eq!(create_scheduled(&ctx.store, &ctx.identity, &view, due).expect("found"), made);
         // The previous leader was killed while writing, and left a truncated file.
         let bytes = fs_err::read(folder.join(&made.file)).expect("read");
         fs_err::write(folder.join(&made.file), &bytes[..bytes.len() / 2]).expect("written");
         fs_err::write(folder.join(".tmp-1"), "begun").expect("written");
-        let anew = create_scheduled(&ctx.store, &ctx.group, &view, due).expect("made anew");
+        let anew = create_scheduled(&ctx.store, &ctx.identity, &view, due).expect("made anew");
         assert!(anew.file == made.file && anew.saved > made.saved, "{anew:?}");
         assert_eq!(fs_err::read_dir(&folder).expect("a folder").count(), 1);
     }
@@ -225,7 +225,11 @@ mod tests {
         let told = ctx.replicated.local_view().state.backups.clone();
         let trouble = told.trouble.expect("it is told");
         assert!(trouble.contains("check that its directory is mounted"), "{trouble}");
-        assert_eq!(told.made.map(|made| made.due), Some(hour(0)), "it is still to be made");
+        assert_eq!(
+            told.last_completed.map(|made| made.due),
+            Some(hour(0)),
+            "it is still to be made"
+        );
         assert_eq!(fs_err::read_dir(dir).expect("a folder").count(), 0);
         fs_err::remove_dir(dir).expect("removed");
         fs_err::rename(&aside, dir).expect("renamed");
@@ -239,11 +243,18 @@ mod tests {
         let ctx = &stage.ctx;
         let kept = || {
             let mut count = 0;
-            runyard_backup::for_each_kept_state(&ctx.store, |_, _| count += 1).ok().map(|()| count)
+            runyard_backup::for_each_retained_state(&ctx.store, |_, _| count += 1)
+                .ok()
+                .map(|()| count)
         };
         save(&ctx.controller_context(), TimestampMs(0)).await.expect("saved");
         let view = ctx.replicated.local_view();
-        let until = runyard_backup::keep_saved(&ctx.store, &ctx.group, &view, TimestampMs(1_500));
+        let until = runyard_backup::retain_saved_backup(
+            &ctx.store,
+            &ctx.identity,
+            &view,
+            TimestampMs(1_500),
+        );
         let until = until.expect("stored");
         assert_eq!(until.0, 1_500 + 7 * 86_400_000);
         ctx.store.side_files().put("backups/rotten.backup", "rotten").expect("written");
@@ -267,7 +278,7 @@ mod tests {
             .expect("copied");
         // The newest backup is corrupt, so it does not count towards the retention limit.
         fs_err::write(folder.join("19700101T030000Z-1.backup"), "rotten").expect("written");
-        prune(&ctx.store, &ctx.group, 2).expect("tidied");
+        prune(&ctx.store, &ctx.identity, 2).expect("tidied");
         let left = fs_err::read_dir(&folder).expect("a folder").map(|entry| entry.expect("a name"));
         let left: BTreeSet<_> =
             left.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();

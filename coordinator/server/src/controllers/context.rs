@@ -22,18 +22,18 @@ use crate::metrics::counters::EventCounters;
 #[derive(Debug, Clone)]
 pub(crate) struct ControllerContext {
     pub(crate) replicated: ReplicatedState,
-    pub(crate) live: Arc<LeaderSoftState>,
+    pub(crate) soft_state: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
     /// What MLflow clients have logged.
     pub(crate) tracking: TrackingStore,
     /// Requests waiting for an agent's check report.
-    pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
+    pub(crate) check_reports: Arc<PendingCallbacks<CheckReport>>,
     /// Lookups of mount fingerprints and image digests.
-    pub(crate) surveys: Arc<FingerprintLookups>,
+    pub(crate) fingerprint_lookups: Arc<FingerprintLookups>,
     /// Results of connectivity probes between nodes.
     pub(crate) connectivity: Arc<ConnectivityMonitor>,
     pub(crate) read_model: Arc<ReadModel>,
-    pub(crate) group: Arc<ClusterIdentity>,
+    pub(crate) identity: Arc<ClusterIdentity>,
     /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,
     /// Event counts since startup.
@@ -54,7 +54,7 @@ impl ControllerContext {
     pub(crate) fn report_context(&self) -> ReportContext {
         ReportContext {
             replicated: self.replicated.clone(),
-            live: Arc::clone(&self.live),
+            soft_state: Arc::clone(&self.soft_state),
             store: Arc::clone(&self.store),
             counters: Arc::clone(&self.counters),
         }
@@ -64,9 +64,9 @@ impl ControllerContext {
     pub(crate) fn input_lookup_context(&self) -> InputLookupContext {
         InputLookupContext {
             replicated: self.replicated.clone(),
-            live: Arc::clone(&self.live),
-            surveys: Arc::clone(&self.surveys),
-            group: Arc::clone(&self.group),
+            soft_state: Arc::clone(&self.soft_state),
+            fingerprint_lookups: Arc::clone(&self.fingerprint_lookups),
+            identity: Arc::clone(&self.identity),
             audit: Arc::clone(&self.audit),
         }
     }
@@ -75,8 +75,8 @@ impl ControllerContext {
     pub(crate) fn connectivity_context(&self) -> ConnectivityContext {
         ConnectivityContext {
             replicated: self.replicated.clone(),
-            live: Arc::clone(&self.live),
-            checkups: Arc::clone(&self.checkups),
+            soft_state: Arc::clone(&self.soft_state),
+            check_reports: Arc::clone(&self.check_reports),
             connectivity: Arc::clone(&self.connectivity),
         }
     }

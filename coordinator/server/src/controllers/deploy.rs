@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use runyard_blobs::RelPath;
-use runyard_leader::deploy::deploy;
+use runyard_leader::deploy::deployment_commands;
 use runyard_leader::requeue::Requeue;
 use runyard_replication::ProposalError;
 use runyard_state::entity::Run;
@@ -19,8 +19,9 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     let now = ctx.replicated.elapsed(&view.state);
     let read_file = |run: &Run, root, path: &str| read_warm_up_file(&ctx, run, root, path);
-    let (commands, due_in_ms) =
-        ctx.store.without_waiting(|| deploy(&ctx.live, &view.state, now, &read_file, &*ctx.store));
+    let (commands, due_in_ms) = ctx.store.without_waiting(|| {
+        deployment_commands(&ctx.soft_state, &view.state, now, &read_file, &*ctx.store)
+    });
 
     for command in commands {
         // Propose commands one at a time. A rejection just means that the decision was stale.

@@ -16,14 +16,14 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_blobs::store::unless_unavailable;
-use runyard_leader::release::{changed_servers, gate_sources, promotion};
+use runyard_leader::release::{changed_servers, gate_promotion, gate_sources};
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::model_root;
 use runyard_pipeline::{Gate, ModelRef, StageKind};
 use runyard_replication::{ProposalError, StateView};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, DecideGate, FailTask, State};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_transport::task::blocking;
 use runyard_types::{Cause, Digest, TaskKey};
 use tokio::sync::watch;
@@ -141,7 +141,7 @@ async fn advance(
         Ok(GateStep::Judge(job)) => {
             let awaits_store = AtomicBool::new(false);
             let input = child_input(&ctx.store, &run.project, &job, &awaits_store);
-            match evaluate_in_child(&ctx.group.program, input).await {
+            match evaluate_in_child(&ctx.identity.executable, input).await {
                 Err(_) if awaits_store.load(Ordering::Relaxed) => return Err(store_unavailable()),
                 // An alias moved during the evaluation. The next pass compares against the new model.
                 Ok(_)
@@ -205,7 +205,7 @@ async fn decision_command(
         .map_err(grpc_status::task_failed("store the decision record"))?
         .map_err(grpc_status::shared_store)?;
 
-    let promote = match promotion(state, run, gate) {
+    let promote = match gate_promotion(state, run, gate) {
         Ok(None) => None,
         Ok(Some(mut promote)) => {
             let changed =
@@ -226,7 +226,7 @@ async fn decision_command(
         task: key.clone(),
         verdict: result.verdict,
         record,
-        summary: shortened(&result.summary, SUMMARY_BYTES_MAX),
+        summary: truncate_with_ellipsis(&result.summary, SUMMARY_BYTES_MAX),
         inconclusive: gate.inconclusive,
         promote,
         champion: state.champion_of(key),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_leader::liveness::{RESET_MS, forget, monitor, unapplied_reports};
+use runyard_leader::liveness::{RESET_MS, liveness_commands, prune_reports, unapplied_reports};
 use runyard_leader::requeue::Requeue;
 use runyard_state::State;
 use runyard_state::entity::Liveness;
@@ -19,17 +19,17 @@ const POLL_INTERVAL_MS: u64 = 1_000;
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     let now = ctx.replicated.elapsed(&view.state);
-    let commands = monitor(&ctx.live, &view.state, now);
+    let commands = liveness_commands(&ctx.soft_state, &view.state, now);
     if !commands.is_empty() {
         ctx.replicated.propose_all(commands).await.map_err(status)?;
     }
 
     upgrade::send_requests(&ctx, &ctx.replicated.local_view().state);
-    for (node, worker) in unapplied_reports(&ctx.live, &view.state) {
-        let report = ctx.live.worker(&worker).into_iter().collect();
+    for (node, worker) in unapplied_reports(&ctx.soft_state, &view.state) {
+        let report = ctx.soft_state.worker_report(&worker).into_iter().collect();
         ingest::ingest_workers(&ctx.report_context(), node, report).await?;
     }
-    forget(&ctx.live, &view.state);
+    prune_reports(&ctx.soft_state, &view.state);
 
     let is_idle = view.state.nodes.is_empty() && view.state.unsettled.is_empty();
     Ok(if is_idle {
@@ -50,12 +50,12 @@ pub(super) async fn close_lost_logs(ctx: ControllerContext) -> Result<Requeue, S
 fn time_to_next_deadline(ctx: &ControllerContext, state: &State) -> Duration {
     let ready_nodes = state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
     let deadlines_ms = ready_nodes.filter_map(|node| {
-        let silence = ctx.live.silence(&node.name)?;
+        let silence = ctx.soft_state.silence(&node.name)?;
         let until_reset_ms =
             silence.reset_ms.map_or(POLL_INTERVAL_MS, |ms| RESET_MS.saturating_sub(ms));
         Some(
             until_reset_ms
-                .min(ctx.live.timeouts().unreachable_ms().saturating_sub(silence.silent_ms)),
+                .min(ctx.soft_state.timeouts().unreachable_ms().saturating_sub(silence.silent_ms)),
         )
     });
     Duration::from_millis(deadlines_ms.min().unwrap_or(POLL_INTERVAL_MS).min(POLL_INTERVAL_MS))

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use runyard_leader::requeue::Requeue;
-use runyard_leader::scheduling::placement::place;
+use runyard_leader::scheduling::placement::place_queued_tasks;
 use tonic::Status;
 
 use super::context::ControllerContext;
@@ -12,9 +12,10 @@ use crate::grpc_status::status;
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     let started_at = Instant::now();
-    let (batches, requeue) = place(&ctx.live, &view.state, ctx.replicated.elapsed(&view.state));
+    let (batches, requeue) =
+        place_queued_tasks(&ctx.soft_state, &view.state, ctx.replicated.elapsed(&view.state));
     if requeue != Requeue::Idle {
-        ctx.counters.timings.scheduled(started_at.elapsed());
+        ctx.counters.latency.record_scheduler_pass(started_at.elapsed());
     }
 
     for commands in batches {

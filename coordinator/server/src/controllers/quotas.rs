@@ -22,7 +22,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
         let Some(limit) = quota.stored else { continue };
         requeue = Requeue::After(INTERVAL);
         let stored = ByteSize(ctx.store.stored_bytes(project));
-        if (stored >= limit) != view.state.full.contains(project) {
+        if (stored >= limit) != view.state.at_storage_quota.contains(project) {
             commands
                 .push(Command::NoteStored(RecordStorageUsage { project: project.clone(), stored }));
         }

@@ -1,6 +1,6 @@
 //! The controller that re-encrypts secrets after a key rotation.
 
-use runyard_encryption::{decrypt_secret, seal};
+use runyard_encryption::{decrypt_secret, encrypt_secret};
 use runyard_leader::requeue::Requeue;
 use runyard_state::{Command, ReencryptSecret};
 use tonic::Status;
@@ -9,7 +9,7 @@ use super::context::ControllerContext;
 use crate::grpc_status::{internal, status};
 
 /// Number of secrets re-encrypted per batch. Each is at most 64 KiB.
-pub(crate) const AT_ONCE: usize = 64;
+pub(crate) const BATCH_SIZE: usize = 64;
 
 /// Re-encrypts one batch of the secrets that were encrypted with an earlier key. Returns whether
 /// there were any.
@@ -21,19 +21,19 @@ pub(crate) async fn reencrypt_next_batch(ctx: &ControllerContext) -> Result<bool
     }
 
     let encryption_key =
-        ctx.group.encryption_key_for_state(state).map_err(|error| internal(&error))?;
+        ctx.identity.encryption_key_for_state(state).map_err(|error| internal(&error))?;
     let commands = state.secrets_with_old_key().filter_map(|((project, name), secret)| {
         // A secret whose key was lost stays as it is until it is set again.
         let value = decrypt_secret(&encryption_key, project, name, &secret.sealed)?;
-        let sealed = seal(&encryption_key, project, name, &value).ok()?;
+        let sealed = encrypt_secret(&encryption_key, project, name, &value).ok()?;
         Some(Command::SealAnew(ReencryptSecret {
             project: project.clone(),
             name: name.clone(),
             sealed,
-            key: state.sealing_key(),
+            key: state.encryption_key_number(),
         }))
     });
-    let commands: Vec<Command> = commands.take(AT_ONCE).collect();
+    let commands: Vec<Command> = commands.take(BATCH_SIZE).collect();
     if commands.is_empty() {
         return Ok(false);
     }
@@ -45,7 +45,7 @@ pub(crate) async fn reencrypt_next_batch(ctx: &ControllerContext) -> Result<bool
 
 /// Re-encrypts all remaining secrets, resuming any rotation that a previous leader left unfinished.
 pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
-    if ctx.replicated.local_view().state.sealing.is_some() {
+    if ctx.replicated.local_view().state.encryption_keys.is_some() {
         while reencrypt_next_batch(&ctx).await? {}
     }
     Ok(Requeue::OnChange)

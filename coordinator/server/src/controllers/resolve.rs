@@ -15,7 +15,7 @@ use runyard_blobs::store::unless_unavailable;
 use runyard_leader::cache_trust::{CacheAccess, cache_access};
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::requeue::Requeue;
-use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, variables};
+use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, task_variables};
 use runyard_leader::stage_spec;
 use runyard_pipeline::Stage;
 use runyard_proto::v1::CodeFile;
@@ -41,7 +41,7 @@ const ITEM_BYTES_MAX: usize = 512 << 10;
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
-    ctx.surveys.retain_waiting_lookups(&view.state);
+    ctx.fingerprint_lookups.retain_waiting_lookups(&view.state);
     if view.state.resolvable.is_empty() {
         return Ok(Requeue::Idle);
     }
@@ -60,7 +60,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
             .map_err(status)?;
     }
 
-    ctx.surveys.retain_waiting_lookups(&ctx.replicated.local_view().state);
+    ctx.fingerprint_lookups.retain_waiting_lookups(&ctx.replicated.local_view().state);
     Ok(requeue)
 }
 
@@ -258,7 +258,7 @@ fn decide(
         return Ok(resolution.map_or(ResolveDecision::Later, ResolveDecision::Resolved));
     }
     let mut inputs = match task_readiness(state, run, stage, task)? {
-        TaskReadiness::Is(resolution) => return Ok(ResolveDecision::Resolved(resolution)),
+        TaskReadiness::Resolved(resolution) => return Ok(ResolveDecision::Resolved(resolution)),
         TaskReadiness::Runs(inputs) => inputs,
     };
 
@@ -295,7 +295,7 @@ fn decide(
         return Ok(ResolveDecision::Resolved(Resolution::Begin { inputs }));
     }
 
-    let mut variables = variables(state, run, stage, task)?;
+    let mut variables = task_variables(state, run, stage, task)?;
     variables.extend(runyard_leader::deployment_variables::revision_variables(state, run, stage));
     let files = match code {
         Some(files) => files,
@@ -337,8 +337,9 @@ fn decide(
         (None, _) => miss_reason(ctx, history, run, stage, task, &components, &fingerprint_status),
     };
 
-    let has_fingerprint =
-        |input: &ResolvedInput| !matches!(input.source, ResolvedSource::Mount { found: None, .. });
+    let has_fingerprint = |input: &ResolvedInput| {
+        !matches!(input.source, ResolvedSource::Mount { fingerprint: None, .. })
+    };
     let content_key = inputs.iter().all(has_fingerprint).then_some(key);
     let queued = Resolution::Queue { content_key, inputs, env: variables, reason };
     Ok(ResolveDecision::Runs(queued, components))

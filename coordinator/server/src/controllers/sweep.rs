@@ -55,7 +55,7 @@ async fn advance(
         store.load_earlier_runs(&ctx.history_context(), &view.state, stage).await;
     }
 
-    let (soft_state, view) = (Arc::clone(&ctx.live), Arc::clone(view));
+    let (soft_state, view) = (Arc::clone(&ctx.soft_state), Arc::clone(view));
     let decide = move || {
         let advance =
             || advance_sweep(&soft_state, &view.state, &task, TimestampMs(wall_ms()), &store);
@@ -171,7 +171,9 @@ impl ProjectSweepStore {
 
         // A failure only makes the next identical sweep sample new points.
         let packed = zstd::encode_all(encode(&trials).as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL);
-        if let Ok(Err(error)) = packed.map(|bytes| self.store.ac_put(&self.project, &key, &bytes)) {
+        if let Ok(Err(error)) =
+            packed.map(|bytes| self.store.put_action(&self.project, &key, &bytes))
+        {
             tracing::warn!(sweep = %task.key, %error, "failed to cache the sweep's trials");
         }
     }
@@ -198,7 +200,8 @@ impl SweepStore for ProjectSweepStore {
 
     fn remembered(&self, key: &Digest) -> Vec<RememberedTrial> {
         // A new leader may not have all entries yet.
-        let packed = self.store.check_caught_up().ok().and(self.store.ac_get(&self.project, key));
+        let packed =
+            self.store.check_caught_up().ok().and(self.store.get_action(&self.project, key));
         let bytes = packed.and_then(|packed| zstd::decode_all(&packed[..]).ok());
         bytes.and_then(|bytes| decode("a sweep's trials", &bytes).ok()).unwrap_or_default()
     }

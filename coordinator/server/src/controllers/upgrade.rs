@@ -14,11 +14,11 @@ pub(super) fn send_requests(ctx: &ControllerContext, state: &State) {
             continue;
         };
         let is_acknowledged =
-            ctx.live.upgrade(name).is_some_and(|report| report.order == order.number);
+            ctx.soft_state.upgrade_report(name).is_some_and(|report| report.order == order.number);
         if is_acknowledged {
             continue;
         }
-        let Some(program) = upgrade.program(&node.platform) else { continue };
+        let Some(program) = upgrade.binary_for(&node.platform) else { continue };
 
         let message = to_agent::Message::Upgrade(UpgradeOrder {
             order: order.number,
@@ -27,9 +27,9 @@ pub(super) fn send_requests(ctx: &ControllerContext, state: &State) {
             version: upgrade.version.clone(),
             within_ms: upgrade.within.0,
         });
-        if let Some(session) = ctx.live.session(name) {
+        if let Some(session) = ctx.soft_state.session(name) {
             // If the agent's queue is full, the next pass sends the request again.
-            let _ = session.send.try_send(Box::new(ToAgent { message: Some(message) }));
+            let _ = session.sender.try_send(Box::new(ToAgent { message: Some(message) }));
         }
     }
 }

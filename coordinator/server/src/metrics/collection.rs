@@ -38,7 +38,7 @@ impl CollectionMetrics {
     }
 
     /// Writes the metric families to `encoder`.
-    pub(crate) fn families(&self, encoder: &mut PrometheusEncoder) {
+    pub(crate) fn write_families(&self, encoder: &mut PrometheusEncoder) {
         let projects = self.0.lock().unwrap_or_else(PoisonError::into_inner);
 
         let help = "Collections of the blob store that this coordinator ran, by result.";

@@ -30,7 +30,7 @@ const STAGES_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub(crate) struct EventCounters {
     counts: Mutex<EventCounts>,
-    pub(crate) timings: LatencyMetrics,
+    pub(crate) latency: LatencyMetrics,
     pub(crate) collections: CollectionMetrics,
 }
 
@@ -60,7 +60,7 @@ struct EventCounts {
 type FinishedTaskLabels = [String; 3];
 
 /// Counts new events until the coordinator stops.
-pub(crate) async fn follow(
+pub(crate) async fn count_events(
     counters: Arc<EventCounters>,
     replicated: ReplicatedState,
     stop: CancellationToken,
@@ -102,8 +102,8 @@ impl EventCounters {
     }
 
     /// Writes the metric families to `encoder`.
-    pub(crate) fn families(&self, encoder: &mut PrometheusEncoder) {
-        self.collections.families(encoder);
+    pub(crate) fn write_families(&self, encoder: &mut PrometheusEncoder) {
+        self.collections.write_families(encoder);
         let counts = self.counts();
         let write_labelled = |family: &mut runyard_telemetry::MetricFamily<'_>,
                               label,
@@ -165,7 +165,7 @@ impl EventCounters {
         }
 
         drop(counts);
-        self.timings.families(encoder);
+        self.latency.write_families(encoder);
     }
 }
 
@@ -199,7 +199,7 @@ impl EventCounts {
             EventKind::TaskRestored { .. } => self.cache_hits += 1,
             // Count only the first time a task is queued. A requeue has a reason.
             EventKind::TaskQueued { task, reason } if reason.is_empty() => {
-                self.cache_misses += u64::from(stage_cache::is_asked(state, task));
+                self.cache_misses += u64::from(stage_cache::is_consulted(state, task));
             }
             EventKind::TaskFinished { task, state: result, .. } => {
                 let last_attempt = state.tasks.get(task).and_then(|task| task.attempts.last());
@@ -234,7 +234,7 @@ fn attempt_retry_reason(state: &State, task: &TaskKey, attempt: &str) -> Option<
     Some(match &previous.outcome {
         Some(Outcome::Ended { cause: Cause::Failure, .. }) => "failure",
         Some(Outcome::Succeeded | Outcome::Ended { cause: Cause::Cancelled, .. }) => "asked",
-        _ if previous.stop.as_ref().is_some_and(|stop| stop.given_back) => GIVEN_BACK,
+        _ if previous.stop.as_ref().is_some_and(|stop| stop.is_requeued) => GIVEN_BACK,
         None | Some(Outcome::Ended { cause: Cause::Error, .. }) => "error",
     })
 }
@@ -243,7 +243,7 @@ fn attempt_retry_reason(state: &State, task: &TaskKey, attempt: &str) -> Option<
 fn was_requeued(state: &State, task: &TaskKey, attempt: &str) -> bool {
     let key = AttemptKey::parse(&task.project, attempt).ok();
     let stop = key.and_then(|key| state.attempt(&key)?.1.stop.as_ref());
-    stop.is_some_and(|stop| stop.given_back)
+    stop.is_some_and(|stop| stop.is_requeued)
 }
 
 #[cfg(test)]

@@ -50,17 +50,17 @@ impl LatencyMetrics {
     }
 
     /// Records the duration of a WAL write and fsync.
-    pub(crate) fn written(&self, duration: Duration) {
+    pub(crate) fn record_wal_write(&self, duration: Duration) {
         self.inner().wal_writes.add(duration.as_secs_f64());
     }
 
     /// Records the duration of a scheduler pass.
-    pub(crate) fn scheduled(&self, duration: Duration) {
+    pub(crate) fn record_scheduler_pass(&self, duration: Duration) {
         self.inner().scheduler_passes.add(duration.as_secs_f64());
     }
 
     /// Records the time until the response to `call`, such as `Runs/Submit`, started.
-    pub(crate) fn answered(&self, call: &'static str, code: Code, duration: Duration) {
+    pub(crate) fn record_request(&self, call: &'static str, code: Code, duration: Duration) {
         let service = call.split('/').next().unwrap_or(call);
         let mut inner = self.inner();
         *inner.request_counts.entry((service, code as i32)).or_default() += 1;
@@ -72,14 +72,14 @@ impl LatencyMetrics {
     }
 
     /// Records a sealed log segment that spans `bytes`, of which `dropped` were not stored.
-    pub(crate) fn sealed(&self, bytes: u64, dropped: u64) {
+    pub(crate) fn record_log_segment(&self, bytes: u64, dropped: u64) {
         let mut inner = self.inner();
         inner.log_bytes += bytes.saturating_sub(dropped);
         inner.dropped_log_bytes += dropped.min(bytes);
     }
 
     /// Writes the metric families to `encoder`.
-    pub(crate) fn families(&self, encoder: &mut PrometheusEncoder) {
+    pub(crate) fn write_families(&self, encoder: &mut PrometheusEncoder) {
         // Work on a copy, so that WAL writes do not wait for the lock during formatting.
         let inner = self.inner().clone();
 
@@ -149,10 +149,10 @@ mod tests {
     #[test]
     fn dropped_log_bytes_are_counted_separately() {
         let timings = LatencyMetrics::default();
-        timings.sealed(100, 0);
-        timings.sealed(50, 30);
+        timings.record_log_segment(100, 0);
+        timings.record_log_segment(50, 30);
         let mut all = PrometheusEncoder::default();
-        timings.families(&mut all);
+        timings.write_families(&mut all);
         let text = all.into_text();
         for line in ["runyard_log_bytes_total 120\n", "runyard_log_dropped_total 30\n"] {
             assert!(text.contains(line), "{line}{text}");

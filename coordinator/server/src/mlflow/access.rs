@@ -33,7 +33,7 @@ pub(super) async fn check(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let mut audit_record = PendingAuditRecord::of(&policy.rule, &request, &ctx.audit);
+    let mut audit_record = PendingAuditRecord::for_request(&policy.rule, &request, &ctx.audit);
     if let Some(parameters) = path_parameters(policy, request.uri().path()) {
         parameters.clone_into(&mut audit_record.subject);
     }
@@ -46,7 +46,7 @@ pub(super) async fn check(
         }
         Err(error) => {
             // Spend time only on the uploads of known callers.
-            if policy.rule.is_long && !audit_record.user.is_empty() {
+            if policy.rule.is_long_running && !audit_record.user.is_empty() {
                 body::discard(request.into_body()).await;
             }
             Err(error)
@@ -56,13 +56,13 @@ pub(super) async fn check(
     let response = response.unwrap_or_else(|error| error.into_response());
     let outcome = response.extensions().get::<MlflowError>().map(MlflowError::audit_outcome);
     let outcome = outcome.unwrap_or_else(|| AuditOutcome::for_http_status(response.status()));
-    audit_record.end(&ctx.audit, &outcome);
+    audit_record.finish(&ctx.audit, &outcome);
     response
 }
 
 /// Returns the part of `path` from the first parameter of the policy's route on.
 fn path_parameters<'a>(policy: &MlflowPolicy, path: &'a str) -> Option<&'a str> {
-    let (prefix, _) = policy.rule.call.split_once(' ')?.1.split_once('{')?;
+    let (prefix, _) = policy.rule.path.split_once(' ')?.1.split_once('{')?;
     Some(path.split_once(prefix)?.1)
 }
 
@@ -74,22 +74,22 @@ async fn run_admitted(
     next: Next,
     audit_record: &mut PendingAuditRecord,
 ) -> Result<Response, MlflowError> {
-    if !policy.rule.gives_back {
+    if !policy.rule.is_exempt_from_memory_limit {
         ctx.admission.check_memory()?;
     }
 
     let mut permits = None;
     // A streamed call takes a stream permit in its handler instead.
-    if !policy.rule.is_long {
+    if !policy.rule.is_long_running {
         // Only tests send requests without a peer address.
-        let address = admission::address(request.extensions());
-        let address_permit = address.map(|ip| ctx.admission.enter(ip)).transpose()?;
+        let address = admission::client_ip(request.extensions());
+        let address_permit = address.map(|ip| ctx.admission.admit(ip)).transpose()?;
         // Read the body first, so that a slow client holds no processing permit.
         *request.body_mut() = body::buffer(std::mem::take(request.body_mut())).await?;
-        permits = Some((address_permit, ctx.admission.turn().await?));
+        permits = Some((address_permit, ctx.admission.acquire_processing_permit().await?));
     }
 
-    audit_record.is_let_in = true;
+    audit_record.is_authorized = true;
     let response = next.run(request).await;
     drop(permits);
     Ok(response)
@@ -115,7 +115,7 @@ fn authorize(
             }
             (None, None) => return Err(MlflowError::internal("the request has no origin")),
         };
-    Ok(MlflowCaller { project: project.clone(), identity, audit: audit_record.told.clone() })
+    Ok(MlflowCaller { project: project.clone(), identity, audit: audit_record.details.clone() })
 }
 
 fn authorize_user(
@@ -126,15 +126,16 @@ fn authorize_user(
     audit_record: &mut PendingAuditRecord,
 ) -> Result<MlflowIdentity, MlflowError> {
     let header = bearer_header(request.headers())?;
-    let mut principal = authentication::admit(ctx, request.extensions(), &header)?;
+    let mut principal =
+        authentication::authenticate_with_rate_limit(ctx, request.extensions(), &header)?;
     audit_record.user.clone_from(&principal.name);
     audit_record.token.clone_from(&principal.token);
-    principal.told = audit_record.told.clone();
+    principal.audit_details = audit_record.details.clone();
 
     let scope = AuthzScope::Project(project.clone());
     let authorization =
-        AuthzContext { token: principal.token.clone(), role: Some(policy.role), place: scope };
-    authorization.permit(&ctx.replicated.local_view().state).map_err(|status| {
+        AuthzContext { token: principal.token.clone(), role: Some(policy.role), scope };
+    authorization.authorize(&ctx.replicated.local_view().state).map_err(|status| {
         MlflowError::denied(format!(
             "{}. The tracking URI selects the project: https://HOST/mlflow/PROJECT",
             status.message()
@@ -197,7 +198,7 @@ fn authorize_stage(
     if !policy.allows_stages {
         return Err(MlflowError::denied(format!(
             "a stage may not call `{}`; it takes a user's token with the {} role",
-            policy.rule.call,
+            policy.rule.path,
             policy.role.as_str()
         )));
     }

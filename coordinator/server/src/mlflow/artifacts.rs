@@ -173,7 +173,7 @@ async fn store(
         let message = format!("the upload ended after {received} of {length} bytes");
         return Err(MlflowError::incomplete(message));
     }
-    caller.audit.say(format!("bytes {received}"));
+    caller.audit.set_text(format!("bytes {received}"));
     Ok(file.finish().await?)
 }
 

@@ -82,9 +82,9 @@ impl MlflowCaller {
 
         let scope = AuthzScope::Project(self.project.clone());
         let authorization =
-            AuthzContext { token: principal.token.clone(), role: Some(role), place: scope };
+            AuthzContext { token: principal.token.clone(), role: Some(role), scope };
         authorization
-            .permit(state)
+            .authorize(state)
             .map_err(|status| MlflowError::denied(format!("{action}: {}", status.message())))
     }
 }

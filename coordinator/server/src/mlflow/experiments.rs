@@ -73,7 +73,7 @@ async fn update(
 ) -> MlflowResult {
     let id = request.fields().text("experiment_id")?;
     let name = request.fields().text("new_name")?;
-    caller.audit.say(format!("new_name {name}"));
+    caller.audit.set_text(format!("new_name {name}"));
     caller.tracking(&ctx).rename_experiment(id, name).await?;
     empty_reply()
 }

@@ -56,7 +56,7 @@ async fn create(
     }
 
     let model = caller.tracking(&ctx).create_model(new_model).await?;
-    caller.audit.about(model.id.clone());
+    caller.audit.set_subject(model.id.clone());
     reply_with(&model)
 }
 
@@ -80,7 +80,7 @@ async fn finalize(
     request: MlflowRequest,
 ) -> MlflowResult {
     // The path names the model, whatever the body says.
-    caller.audit.about(id.clone());
+    caller.audit.set_subject(id.clone());
     let status =
         request.fields().variant("status", &STATUSES.map(|status| (status.as_str(), status)))?;
     let status = status.ok_or_else(|| missing("status"))?;

@@ -87,7 +87,7 @@ impl<S: Send + Sync> FromRequest<S> for MlflowRequest {
         let mut subject: Vec<&str> = identifiers.collect();
         subject.dedup();
         if let Some(audit) = parts.extensions.get::<AuditDetails>() {
-            audit.about(subject.join(" "));
+            audit.set_subject(subject.join(" "));
         }
         Ok(request)
     }

@@ -23,7 +23,7 @@ where
     H: Handler<T, ServerContext>,
     T: 'static,
 {
-    let policy = MLFLOW_CALLS.iter().find(|policy| policy.rule.call == call);
+    let policy = MLFLOW_CALLS.iter().find(|policy| policy.rule.path == call);
     let policy = policy.unwrap_or_else(|| panic!("`{call}` has no row in mlflow_policy.rs"));
     let method = policy.method().parse::<Method>().ok();
     let method = method.and_then(|method| MethodFilter::try_from(method).ok());

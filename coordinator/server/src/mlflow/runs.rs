@@ -47,7 +47,7 @@ async fn create(
     };
 
     let run = caller.tracking(&ctx).create_run(new_run).await?;
-    caller.audit.about(run.id.clone());
+    caller.audit.set_subject(run.id.clone());
     reply(json!({ "run": views::run(&run) }))
 }
 
@@ -73,7 +73,7 @@ async fn update(
         name: fields.string("run_name")?,
     };
     if let Some(status) = update.status {
-        caller.audit.say(format!("status {}", status.as_str()));
+        caller.audit.set_text(format!("status {}", status.as_str()));
     }
 
     let id = fields.run_id()?;

@@ -33,13 +33,13 @@ pub(crate) struct BaseContext {
     pub(super) replicated: ReplicatedState,
     pub(super) read_model: Arc<ReadModel>,
     pub(super) metric_summaries: Arc<SummaryCache>,
-    pub(super) group: Arc<ClusterIdentity>,
+    pub(super) identity: Arc<ClusterIdentity>,
     /// Open on every peer, so that a new leader's index is nearly up to date. Only the leader
     /// writes.
     pub(super) store: Arc<BlobStore>,
     /// The tracking store of the term in which this coordinator leads.
     pub(super) leader_tracking: Arc<ArcSwapOption<TrackingStore>>,
-    pub(super) identity: Arc<ServerIdentity>,
+    pub(super) server_identity: Arc<ServerIdentity>,
     pub(super) audit: Arc<AuditLog>,
     pub(super) admission: Arc<AdmissionControl>,
     pub(super) disks: Arc<DiskMonitor>,
@@ -48,7 +48,7 @@ pub(crate) struct BaseContext {
     pub(super) blob_migration: Arc<BlobMigration>,
     pub(super) repository_access: Arc<RepositoryAccess>,
     pub(super) node_timeouts: NodeTimeouts,
-    pub(super) links: Option<PeerTransport>,
+    pub(super) peer_transport: Option<PeerTransport>,
     /// The address at which other peers reach this one; `None` for a standalone coordinator.
     pub(super) peer_address: Option<String>,
 }
@@ -92,19 +92,19 @@ impl BaseContext {
     pub(super) fn ctx(&self) -> ServerContext {
         ServerContext {
             replicated: self.replicated.clone(),
-            live: Arc::new(LeaderSoftState::new().with_timeouts(self.node_timeouts)),
+            soft_state: Arc::new(LeaderSoftState::new().with_timeouts(self.node_timeouts)),
             store: Arc::clone(&self.store),
             tracking: crate::tracking::open(&self.replicated, &self.store),
-            tails: Arc::default(),
-            checkups: Arc::default(),
-            caches: Arc::default(),
+            log_tails: Arc::default(),
+            check_reports: Arc::default(),
+            cache_reports: Arc::default(),
             exec_tunnels: Arc::default(),
-            surveys: Arc::default(),
+            fingerprint_lookups: Arc::default(),
             login_codes: Arc::default(),
             connectivity: Arc::default(),
             read_model: Arc::clone(&self.read_model),
             metric_summaries: Arc::clone(&self.metric_summaries),
-            group: Arc::clone(&self.group),
+            identity: Arc::clone(&self.identity),
             audit: Arc::clone(&self.audit),
             admission: Arc::clone(&self.admission),
             disks: Arc::clone(&self.disks),
@@ -113,7 +113,7 @@ impl BaseContext {
             blob_migration: Arc::clone(&self.blob_migration),
             repositories: Arc::default(),
             repository_access: Arc::clone(&self.repository_access),
-            links: self.links.clone(),
+            peer_transport: self.peer_transport.clone(),
         }
     }
 

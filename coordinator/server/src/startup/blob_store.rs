@@ -4,7 +4,7 @@ use std::path::Path;
 
 use runyard_blobs::store::BlobLocation;
 use runyard_blobs::{BlobStore, StoreError};
-use runyard_datadir::blob_dir::{choose, has_blobs, parse_location, remembered};
+use runyard_datadir::blob_dir::{has_blobs, parse_location, recorded_location, startup_location};
 use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_datadir::shared_blob_dir::{SharedDirSetup, connect};
 use runyard_datadir::store_marker::move_number;
@@ -19,7 +19,7 @@ const SCRATCH_DIR: &str = "blob-cache";
 /// Returns the shared store to start with, or `None` if the coordinator has its own.
 pub(super) fn shared_location(config: &ServerConfig) -> Result<Option<BlobLocation>, ServerError> {
     let flag = config.blobs.as_deref().map(|path| parse_location(path).map_err(store_error(path)));
-    Ok(choose(&config.dir, flag.transpose()?)?)
+    Ok(startup_location(&config.dir, flag.transpose()?)?)
 }
 
 /// Opens the shared store, or else the coordinator's own. Also returns the number of the move that
@@ -32,9 +32,9 @@ pub(super) fn open(
     is_alone: bool,
 ) -> Result<(BlobStore, u64), ServerError> {
     let setup = SharedDirSetup {
-        home: data_dir,
-        group: &identity.group,
-        is_alone,
+        data_dir,
+        cluster_id: &identity.group,
+        is_sole_member: is_alone,
         has_blobs: has_blobs(state),
         move_number: state.blob_move.number,
     };
@@ -51,13 +51,13 @@ pub(super) fn open(
     if location.folder().is_none()
         && !state.supports_buckets_and_blob_moves()
         && !is_new_cluster
-        && remembered(data_dir)?.as_ref() != Some(&location)
+        && recorded_location(data_dir)?.as_ref() != Some(&location)
     {
         return Err(ServerError::BucketBeforeFinalize { location: location.to_string() });
     }
 
     let files = connect(&location)?;
-    setup.settle(&files)?;
+    setup.adopt_store(&files)?;
     let opened = move_number(&files).and_then(|number| {
         Ok((BlobStore::open_at(files, identity.peer, &data_dir.join(SCRATCH_DIR))?, number))
     });

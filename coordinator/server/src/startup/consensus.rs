@@ -31,7 +31,7 @@ pub(super) fn raft_config(
         PeerId(identity.peer),
     );
     settings.on_fatal = fatal_hook(settings.on_fatal, stop_reason, stop);
-    settings.on_write = Some(Arc::new(move |duration| counters.timings.written(duration)));
+    settings.on_write = Some(Arc::new(move |duration| counters.latency.record_wal_write(duration)));
     settings
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn start_consensus(
     published: Arc<PublishedState>,
 ) -> Result<ConsensusHandle, ServerError> {
     let dir = settings.dir.clone();
-    let machine = RaftStateMachine::of(settings.peer.0, published);
+    let machine = RaftStateMachine::for_peer(settings.peer.0, published);
     let started = blocking(move || {
         runyard_consensus::start(settings, Arc::new(OsDisk), machine)
             .map_err(|source| ServerError::Consensus { dir, source: Box::new(source) })
@@ -98,7 +98,7 @@ fn fatal_hook(
             let _ = stop_reason.set(fatal.to_string());
             stop.cancel();
         }
-        FatalError::Disk { .. } | FatalError::Broken(_) => abort(fatal),
+        FatalError::Disk { .. } | FatalError::Internal(_) => abort(fatal),
     })
 }
 
@@ -109,7 +109,7 @@ pub(super) async fn stop_on_disk_rollback(
     stop: CancellationToken,
 ) {
     if stop.run_until_cancelled(transport.wait_for_rollback_report()).await.is_some()
-        && let Some(reason) = transport.put_back()
+        && let Some(reason) = transport.rollback_message()
     {
         tracing::error!(why = %reason, "a peer reported a disk rollback; stopping the coordinator");
         let _ = stop_reason.set(reason);

@@ -25,8 +25,8 @@ pub(super) async fn start_leader_tasks(
     tracker: &TaskTracker,
     term_stop: &CancellationToken,
 ) -> axum::Router {
-    versions::begin(&ctx.replicated).await;
-    if let Some(token) = &base.identity.first_token {
+    versions::upgrade_new_cluster(&ctx.replicated).await;
+    if let Some(token) = &base.server_identity.first_token {
         store_initial_admin_token(ctx, token).await;
     }
 

@@ -36,9 +36,9 @@ pub(crate) async fn run(
     loop {
         let current = *leaders.borrow_and_update();
         match current.peer {
-            Some(_) if current.is_own => {
+            Some(_) if current.is_local => {
                 router
-                    .take(RequestRoute::Unavailable("this coordinator is taking over as leader; try again"));
+                    .set_route(RequestRoute::Unavailable("this coordinator is taking over as leader; try again"));
                 let term_stop = stop.child_token();
                 tokio::select! {
                     // Cancel-safe: the tasks that `lead` started stop with the term's token.
@@ -49,8 +49,8 @@ pub(crate) async fn run(
                 term_stop.cancel();
                 base.resign(current.term);
             }
-            Some(leader) => router.take(RequestRoute::Forward(leader)),
-            None => router.take(RequestRoute::Unavailable(
+            Some(leader) => router.set_route(RequestRoute::Forward(leader)),
+            None => router.set_route(RequestRoute::Unavailable(
                 "the cluster has no leader; try again, or use --stale to accept possibly outdated data",
             )),
         }
@@ -72,13 +72,14 @@ async fn lead(
     term_stop: &CancellationToken,
 ) {
     let first_failure = OnceLock::new();
-    let transport = eligibility.links();
+    let transport = eligibility.transport();
     // Only a failed takeover counts towards stepping down. A takeover that is slow because it has
     // much to read does not.
     let last_eligible_at = || {
-        first_failure
-            .get()
-            .map_or_else(|| transport.able(), |at: &Instant| transport.able().min(*at))
+        first_failure.get().map_or_else(
+            || transport.last_eligible_at(),
+            |at: &Instant| transport.last_eligible_at().min(*at),
+        )
     };
 
     let mut taking_over = pin!(take_over(base, term, &first_failure));
@@ -107,7 +108,7 @@ async fn lead(
             term_stop.clone(),
         )),
     ));
-    router.take(RequestRoute::Local(local_routes));
+    router.set_route(RequestRoute::Local(local_routes));
 
     if is_catching_up {
         tokio::select! {
@@ -115,7 +116,7 @@ async fn lead(
             never = eligibility.step_down_when_ineligible(last_eligible_at) => match never {},
         }
     }
-    match eligibility.step_down_when_ineligible(|| transport.able()).await {}
+    match eligibility.step_down_when_ineligible(|| transport.last_eligible_at()).await {}
 }
 
 fn has_bucket(base: &BaseContext) -> bool {

@@ -52,7 +52,7 @@ impl PeerListener {
         let address = listener.local_addr();
         let host = config.hosts.first().cloned().unwrap_or_else(|| address.ip().to_string());
         let local_peer = LocalPeer {
-            group: directory::cluster_id_number(&identity.group),
+            cluster_id: directory::cluster_id_number(&identity.group),
             generation: runyard_consensus::identity(&directory::raft_dir(&config.dir), &OsDisk)
                 .map_err(|source| ServerError::Consensus {
                     dir: config.dir.clone(),
@@ -66,7 +66,7 @@ impl PeerListener {
         let transport = PeerTransport::new(local_peer, tls.clone(), &config.dir);
         let certificate = ListenerCertificate::new(
             CertificateSubject::Peer(transport.clone()),
-            listener.reloader(),
+            listener.control(),
             &tls,
         )?;
         Ok(Self { listener, certificate, transport })
@@ -122,8 +122,8 @@ impl PeerListener {
 
         // Greet only after serving has begun, so that two peers that start together do not wait for
         // each other.
-        transport.greet(&base.replicated.status()).await;
-        if let Some(reason) = transport.put_back() {
+        transport.greet_peers(&base.replicated.status()).await;
+        if let Some(reason) = transport.rollback_message() {
             closing.cancel();
             return Err(ServerError::Stopped(reason));
         }
@@ -145,26 +145,32 @@ impl PeerListener {
             handed_over.cancel();
         }));
 
-        let save_progress = Arc::clone(transport.heard()).keep(closing.clone());
+        let save_progress =
+            Arc::clone(transport.peer_progress()).save_periodically(closing.clone());
         drop(task::spawn("heard-logs", tracker.track_future(save_progress)));
         let drain =
             client_drain::run(client_listener, leaders.clone(), transport.clone(), closing.clone());
         drop(task::spawn("door", tracker.track_future(drain)));
         let renewal =
-            certificate_renewal::run(certificate, Arc::clone(&base.group), closing.clone());
+            certificate_renewal::run(certificate, Arc::clone(&base.identity), closing.clone());
         drop(task::spawn("peer-certificate", tracker.track_future(renewal)));
-        let announcement =
-            announce(transport, base.replicated.clone(), Arc::clone(&base.group), closing.clone());
+        let announcement = announce(
+            transport,
+            base.replicated.clone(),
+            Arc::clone(&base.identity),
+            closing.clone(),
+        );
         drop(task::spawn("announce", tracker.track_future(announcement)));
 
         let follow_blobs = blob_follower::follow(Arc::clone(&base.store), closing.clone());
         drop(task::spawn("follow-blobs", tracker.track_future(follow_blobs)));
         let follow_moves = blob_migration::follow_moves(base.ctx().cluster_context());
         drop(task::spawn("follow-blob-moves", tracker.track_future(follow_moves)));
-        let copy_location = AuditLocation::of_copy(base.store.side_files(), base.group.peer);
+        let copy_location = AuditLocation::for_mirror(base.store.side_files(), base.identity.peer);
         let mirror = shared_copies::mirror_audit_log(&base.audit, copy_location, closing.clone());
         drop(task::spawn("audit-copies", tracker.track_future(mirror)));
-        let probe_store = eligibility.clone().keep(Arc::clone(&base.store), closing.clone());
+        let probe_store =
+            eligibility.clone().monitor_blob_store(Arc::clone(&base.store), closing.clone());
         drop(task::spawn("reach-blobs", tracker.track_future(probe_store)));
 
         let follow_leaders =

@@ -53,8 +53,8 @@ pub(super) async fn recover(
 ) -> Result<RecoveredServer, ServerError> {
     let (identity, ca) = directory::load(&config.dir)?;
     directory::check_writable(&config.dir)?;
-    let sealing_key = directory::sealing_key(&config.dir, &ca)?;
-    let mut authorities = CaSet::kept(&config.dir, ca, &identity.group, &sealing_key)?;
+    let sealing_key = directory::load_encryption_key(&config.dir, &ca)?;
+    let mut authorities = CaSet::load(&config.dir, ca, &identity.group, &sealing_key)?;
     let key_store = EncryptionKeyStore::new(sealing_key, config.dir.clone());
 
     let published = PublishedState::new();
@@ -65,7 +65,7 @@ pub(super) async fn recover(
     };
     let mut settings = raft_config(&config.dir, &identity, counters, stop_reason, stop);
     if let Some(PeerListener { transport, .. }) = &peer_listener {
-        if let Some(reason) = transport.put_back() {
+        if let Some(reason) = transport.rollback_message() {
             return Err(ServerError::Stopped(reason));
         }
         let watcher =
@@ -87,8 +87,10 @@ pub(super) async fn recover(
     }
 
     let state = Arc::clone(&published.view().state);
-    let sealing_key = key_store.key_of(&identity.group, &state)?;
-    if let Some(newer) = authorities.newer(&state, &config.dir, &identity.group, &sealing_key)? {
+    let sealing_key = key_store.key_for_state(&identity.group, &state)?;
+    if let Some(newer) =
+        authorities.adopt_newer(&state, &config.dir, &identity.group, &sealing_key)?
+    {
         authorities = newer;
         if let Some(peer_listener) = &mut peer_listener {
             peer_listener.reissue_peer_certificate(&authorities)?;
@@ -96,10 +98,10 @@ pub(super) async fn recover(
     }
 
     let status = consensus.status();
-    for note in &status.notes {
+    for note in &status.repair_notes {
         tracing::warn!(%note, "issue found at startup");
     }
-    let is_alone = status.members.is_only(PeerId(identity.peer));
+    let is_alone = status.members.is_sole_member(PeerId(identity.peer));
     if shared_location.is_none() && !is_alone {
         return Err(ServerError::MissingSharedStore { dir: config.dir.clone() });
     }

@@ -55,16 +55,19 @@ pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
         .add_service(SweepsServer::new(SweepsService::new(ctx.clone())))
         .add_service(blobs(&ctx));
 
-    let services = middleware::calls(&ctx.auth_context(), routes.into_axum_router());
-    FollowerReads::new(replicated, ctx.group.peer, services, metrics_only_router(ctx))
+    let services = middleware::guard_services(&ctx.auth_context(), routes.into_axum_router());
+    FollowerReads::new(replicated, ctx.identity.peer, services, metrics_only_router(ctx))
 }
 
 /// Builds the full router of a leader or standalone coordinator, behind the auth middleware.
 pub(super) fn routes(ctx: &ServerContext, base: &BaseContext) -> axum::Router {
     let mut services = services(ctx);
     if let Some(address) = &base.peer_address {
-        let join_service =
-            PeerJoinService::new(ctx.cluster_context(), base.identity.founders(), address.clone());
+        let join_service = PeerJoinService::new(
+            ctx.cluster_context(),
+            base.server_identity.founders(),
+            address.clone(),
+        );
         services = services.add_service(GroupServer::new(join_service));
     }
     with_auth(ctx, services)
@@ -72,19 +75,27 @@ pub(super) fn routes(ctx: &ServerContext, base: &BaseContext) -> axum::Router {
 
 /// Merges `services` with the HTTP routes, all behind the auth middleware.
 pub(crate) fn with_auth(ctx: &ServerContext, services: tonic::service::Routes) -> axum::Router {
-    let services = middleware::calls(&ctx.auth_context(), services.into_axum_router());
+    let services = middleware::guard_services(&ctx.auth_context(), services.into_axum_router());
     web::router(ctx.clone(), services.clone()).merge(mlflow::router(ctx)).merge(services)
 }
 
 /// Builds the blob service, with per-project access checks.
 pub(crate) fn blobs(ctx: &ServerContext) -> BlobsServer<BlobService> {
     let (replicated, soft_state, store) =
-        (ctx.replicated.clone(), Arc::clone(&ctx.live), Arc::clone(&ctx.store));
+        (ctx.replicated.clone(), Arc::clone(&ctx.soft_state), Arc::clone(&ctx.store));
     let authorise = Arc::new(move |metadata: &_, extensions: &_, project: &_, access| {
-        blob_access::blobs(&replicated, &soft_state, &store, metadata, extensions, project, access)
+        blob_access::check_blob_access(
+            &replicated,
+            &soft_state,
+            &store,
+            metadata,
+            extensions,
+            project,
+            access,
+        )
     });
     let service = BlobService::new(Arc::clone(&ctx.store), authorise);
-    BlobsServer::new(service.counting(Arc::clone(&ctx.counters.timings.traffic)))
+    BlobsServer::new(service.with_traffic(Arc::clone(&ctx.counters.latency.traffic)))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 

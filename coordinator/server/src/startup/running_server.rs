@@ -36,7 +36,7 @@ pub enum ShutdownReason {
     /// The caller requested it.
     Stopped,
     /// The blobs were moved to another store, and the coordinator must be restarted.
-    BeginsAnew,
+    RestartRequired,
 }
 
 impl RunningServer {
@@ -46,8 +46,8 @@ impl RunningServer {
     }
 
     /// Returns the URL of the web UI.
-    pub fn page(&self) -> &str {
-        &self.base.group.page
+    pub fn web_ui_url(&self) -> &str {
+        &self.base.identity.web_url
     }
 
     /// Serves until shutdown is requested or a restart is needed, then drains open requests.
@@ -72,8 +72,8 @@ impl RunningServer {
 
         match stop_reason.get() {
             Some(reason) => Err(ServerError::Stopped(reason.clone())),
-            None if base.blob_migration.is_done() && !shutdown.is_cancelled() => {
-                Ok(ShutdownReason::BeginsAnew)
+            None if base.blob_migration.wants_restart() && !shutdown.is_cancelled() => {
+                Ok(ShutdownReason::RestartRequired)
             }
             None => Ok(ShutdownReason::Stopped),
         }

@@ -38,7 +38,7 @@ impl<'a> RootSources<'a> {
     /// Reads the kept backups.
     pub(crate) fn load(state: &'a State, store: &'a BlobStore) -> Result<Self, RootsError> {
         let mut backups = KeptBackups::default();
-        runyard_backup::for_each_kept_state(store, |file, backup_state| {
+        runyard_backup::for_each_retained_state(store, |file, backup_state| {
             backups.add(file, backup_state)
         })
         .map_err(|error| RootsError::Backups(Box::new(error)))?;
@@ -49,7 +49,7 @@ impl<'a> RootSources<'a> {
     ///
     /// # Errors
     /// Fails if a root may have been left out.
-    pub(crate) fn roots(
+    pub(crate) fn visit_roots(
         &self,
         project: &ProjectName,
         visit: &mut dyn FnMut(StorageRoot<'_>),

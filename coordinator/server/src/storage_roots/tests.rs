@@ -57,7 +57,7 @@ fn keepers(
     let mut sources = RootSources::load(state, store)?;
     backup.into_iter().for_each(|saved| sources.backups.add("old", saved));
     let mut found = Vec::new();
-    sources.roots(&ProjectName::default_project(), &mut |root| {
+    sources.visit_roots(&ProjectName::default_project(), &mut |root| {
         found.extend((root.digest == Digest::of(b"p-1/a")).then(|| root.keeper.to_string()));
     })?;
     Ok(found)

@@ -40,7 +40,7 @@ pub(super) fn respond(
     let permit = ctx.admission.acquire_stream_permit(user)?;
     let content = content.map(move |bytes| {
         let _permit = &permit;
-        authorization.permit(&replicated.local_view().state).and(bytes)
+        authorization.authorize(&replicated.local_view().state).and(bytes)
     });
 
     let disposition = if image_type.is_some() { "inline" } else { "attachment" };

@@ -71,7 +71,7 @@ pub(super) async fn list(
     let items = page
         .items
         .iter()
-        .filter(|event| authorization::sees(&principal.grants, event))
+        .filter(|event| authorization::may_see_event(&principal.grants, event))
         .map(|event| event_json(&event_view::event(event)))
         .collect::<Result<Vec<_>, _>>()?;
     let next = format!("{}.{}", page.next.0, page.next.1);

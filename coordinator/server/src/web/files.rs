@@ -197,7 +197,7 @@ async fn read_store<T: Send + 'static>(
     read: impl FnOnce(&BlobStore) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Status> {
     let store = Arc::clone(&ctx.store);
-    let permit = ctx.admission.turn().await?;
+    let permit = ctx.admission.acquire_processing_permit().await?;
     let read = blocking(move || {
         let _permit = permit;
         read(&store)

@@ -46,7 +46,7 @@ pub(super) async fn check(
 ) -> Response {
     if !request.headers().contains_key(AUTHORIZATION)
         && let Err(reason) = check_host_and_origin(
-            &ctx.group.cluster_addresses(&ctx.replicated.local_view().state),
+            &ctx.identity.cluster_addresses(&ctx.replicated.local_view().state),
             request.method(),
             request.uri(),
             request.headers(),

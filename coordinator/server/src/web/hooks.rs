@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use crate::admission;
 use crate::context::ServerContext;
-use crate::http_error::{API_VERSION, error, refuse};
+use crate::http_error::{API_VERSION, error, status_response};
 
 pub(super) const PATH: &str = "/hooks/{project}/{repository}";
 
@@ -65,9 +65,10 @@ async fn receive(
 ) -> Response {
     let (parts, body) = request.into_parts();
     // Only tests send requests without a peer address.
-    let permit = admission::address(&parts.extensions).map(|ip| limits.reads.enter(ip));
+    let permit =
+        admission::client_ip(&parts.extensions).map(|ip| limits.reads.try_acquire_for_ip(ip));
     if matches!(permit, Some(None)) {
-        return refuse(busy(
+        return status_response(busy(
             "too many webhooks are being received; the next poll finds the change",
         ));
     }

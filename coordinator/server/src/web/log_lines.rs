@@ -29,7 +29,7 @@ pub(super) use self::live_tail::LiveTails;
 use super::json::JsonResult;
 use super::{api, download};
 use crate::agents::context::LogReaderContext;
-use crate::agents::logs::reader::{LogPlan, follow};
+use crate::agents::logs::reader::{LogReadPlan, follow};
 use crate::api::sources::{self, LogSource};
 use crate::auth::authorization::AuthzContext;
 use crate::context::ServerContext;
@@ -117,7 +117,7 @@ pub(super) async fn file(
 
     let reader = ctx.log_reader_context();
     drop(task::spawn("log-download", async move {
-        let plan = LogPlan { worker, from: 0, since_ms: 0, follow: false };
+        let plan = LogReadPlan { worker, from: 0, since_ms: 0, follow: false };
         if let Err(status) = follow(&reader, &plan, &sender).await {
             let _ = sender.send(Err(status)).await;
         } else if let Some(mark) = disconnected_mark(&reader, &plan.worker) {
@@ -132,7 +132,7 @@ fn disconnected_mark(ctx: &LogReaderContext, key: &WorkerKey) -> Option<String> 
     let view = ctx.replicated.local_view();
     let (_, worker) = view.state.worker(key)?;
     let node = &worker.node;
-    (!worker.log.complete && ctx.live.session(node).is_none())
+    (!worker.log.complete && ctx.soft_state.session(node).is_none())
         .then(|| format!("\n[… node {node} is not connected; newer output may be missing]\n"))
 }
 
@@ -175,10 +175,11 @@ async fn read(
 
     let store = Arc::clone(&ctx.store);
     let project = api::parse_project(&query.project)?;
-    let permit = ctx.admission.turn().await?;
+    let permit = ctx.admission.acquire_processing_permit().await?;
     let value = blocking(move || {
         let _permit = permit;
-        let sealed = segments_from(&store, &project, manifest, 0).map_err(grpc_status::list)?;
+        let sealed =
+            segments_from(&store, &project, manifest, 0).map_err(grpc_status::manifest_chain)?;
         let load = |digest| store.get_blob(&project, &digest).map_err(grpc_status::store);
         build_response(&LogIndex::new(&sealed, live_segments, &load))
     });

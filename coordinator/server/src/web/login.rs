@@ -59,14 +59,18 @@ pub(super) async fn login(
     };
 
     let token = token.trim();
-    let user = authentication::admit(&ctx.auth_context(), &extensions, &format!("Bearer {token}"))?;
+    let user = authentication::authenticate_with_rate_limit(
+        &ctx.auth_context(),
+        &extensions,
+        &format!("Bearer {token}"),
+    )?;
     let body = Json(json!({ "api_version": API_VERSION, "principal": user.name }));
     Ok(([(SET_COOKIE, cookie(token, COOKIE_SECONDS)?)], body).into_response())
 }
 
 /// Returns the token behind a one-time code. Invalid codes are rate-limited like invalid tokens.
 fn redeem(ctx: &ServerContext, extensions: &Extensions, code: &str) -> Result<String, Status> {
-    let address = admission::address(extensions);
+    let address = admission::client_ip(extensions);
     ctx.auth_failures.check(address, "")?;
     let token = ctx.login_codes.redeem(code, Instant::now()).ok_or_else(|| {
         ctx.auth_failures.record_failure(address, "");

@@ -57,7 +57,7 @@ pub(super) fn text(ctx: &ServerContext, query: &MetricsQuery) -> String {
     encode_read_model(ctx, &mut encoder);
     encode_clocks(ctx, &mut encoder);
     encode_certificates(ctx, &mut encoder);
-    ctx.counters.families(&mut encoder);
+    ctx.counters.write_families(&mut encoder);
 
     if ctx.replicated.status().role == RaftRole::Leader {
         encode_cluster(ctx, state, query, &mut encoder);
@@ -80,9 +80,9 @@ fn encode_cluster(
     encode_connectivity(ctx, state, encoder);
 
     let gpu_metrics = gpus(ctx, state);
-    runyard_telemetry::gpus(&gpu_metrics, encoder);
+    runyard_telemetry::encode_gpu_metrics(&gpu_metrics, encoder);
     if query.names == "dcgm" {
-        runyard_telemetry::dcgm(&gpu_metrics, encoder);
+        runyard_telemetry::encode_dcgm_metrics(&gpu_metrics, encoder);
     }
     encode_allocation_metrics(state, encoder);
 }
@@ -110,7 +110,7 @@ fn encode_raft(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
     let help = "Time to apply log entries on this peer.";
     encoder
         .histogram("runyard_raft_apply_seconds", help)
-        .add_histogram_samples(&[], &ctx.replicated.took());
+        .add_histogram_samples(&[], &ctx.replicated.apply_durations());
 }
 
 fn encode_disks(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
@@ -118,16 +118,17 @@ fn encode_disks(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
         "runyard_disk_free_bytes",
         "Free space on this coordinator's WAL disk and blob disk.",
     );
-    for (disk, space) in
-        [("log", ctx.disks.log(ctx.replicated.status().disk)), ("blobs", ctx.disks.blobs())]
-    {
+    for (disk, space) in [
+        ("log", ctx.disks.wal_status(ctx.replicated.status().disk)),
+        ("blobs", ctx.disks.blob_status()),
+    ] {
         // A bucket reports no free space.
         if let Some(space) = space.filter(|space| space.bucket.is_empty()) {
             family.sample(&[("disk", disk)], space.free_bytes as f64);
         }
     }
 
-    let is_failing = ctx.disks.blobs().is_some_and(|space| !space.trouble.is_empty());
+    let is_failing = ctx.disks.blob_status().is_some_and(|space| !space.trouble.is_empty());
     let help = "1 if the blobs are in a bucket that this coordinator finds full or cannot use.";
     encoder
         .gauge("runyard_object_store_failing", help)
@@ -153,7 +154,7 @@ fn encode_clocks(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
         "How far a coordinator's clock is ahead of the others', as measured by this one. A coordinator that \
          is more than 5 s off does not lead; fix its clock.",
     );
-    for (peer, offset_ms) in clocks.offsets(ctx.group.peer, clocks.now()) {
+    for (peer, offset_ms) in clocks.offsets(ctx.identity.peer, clocks.now()) {
         family.sample(&[("peer", &format!("{peer:016x}"))], offset_ms as f64 / 1_000.0);
     }
 }
@@ -174,7 +175,9 @@ fn encode_certificates(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
         "Expiry time of the CA certificate, this coordinator's certificates and, on the leader, node \
          certificates. All but the CA's are renewed when a third of their lifetime remains.",
     );
-    for (kind, name, until_ms) in expiry::ends(&ctx.replicated, &ctx.live, &ctx.group) {
+    for (kind, name, until_ms) in
+        expiry::certificate_expiries(&ctx.replicated, &ctx.soft_state, &ctx.identity)
+    {
         family.sample(&[("kind", kind), ("name", &name)], (until_ms / 1_000) as f64);
     }
 }
@@ -185,7 +188,7 @@ fn encode_backups(state: &ClusterState, encoder: &mut PrometheusEncoder) {
         "Age of the newest scheduled backup. More than twice the backup interval means that backups are \
          failing.",
     );
-    if let Some(backup) = &state.backups.made {
+    if let Some(backup) = &state.backups.last_completed {
         let age_ms = wall_ms().saturating_sub(backup.saved.0);
         family.sample(&[], age_ms as f64 / 1_000.0);
     }
@@ -270,7 +273,7 @@ fn encode_fleet(state: &ClusterState, encoder: &mut PrometheusEncoder) {
     let mut nodes: BTreeMap<_, u64> = BTreeMap::new();
     let mut devices: BTreeMap<_, u64> = BTreeMap::new();
     for node in state.nodes.values() {
-        let health = if node.unwell().is_none() { "ok" } else { "ill" };
+        let health = if node.unavailable_reason().is_none() { "ok" } else { "ill" };
         let labels = (liveness(node, now_ms), node.eligibility.as_str(), health);
         *nodes.entry(labels).or_default() += 1;
         for device in &node.devices {
@@ -303,7 +306,7 @@ fn encode_fleet(state: &ClusterState, encoder: &mut PrometheusEncoder) {
 
 /// Adds the metrics on connectivity between nodes, which gangs depend on.
 fn encode_connectivity(ctx: &ServerContext, state: &ClusterState, encoder: &mut PrometheusEncoder) {
-    let isolated = state.nodes.values().filter(|node| !node.apart.is_empty()).count();
+    let isolated = state.nodes.values().filter(|node| !node.gang_exclusions.is_empty()).count();
     encoder.gauge(
         "runyard_nodes_apart",
         "Nodes excluded from gangs because of failed connectivity to or from their neighbours; `runyard \
@@ -316,7 +319,7 @@ fn encode_connectivity(ctx: &ServerContext, state: &ClusterState, encoder: &mut 
         "Highest bandwidth between a node and any of its neighbours in the latest probes.",
     );
     for node in state.nodes.values() {
-        let speed = ctx.connectivity.speed(&node.name).last;
+        let speed = ctx.connectivity.bandwidth(&node.name).latest;
         if speed > 0 {
             family.sample(&[("node", node.name.as_str())], speed as f64);
         }
@@ -335,11 +338,11 @@ fn liveness(node: &Node, now_ms: u64) -> &'static str {
 /// Returns the GPU metrics of recently seen nodes.
 fn gpus(ctx: &ServerContext, state: &ClusterState) -> Vec<GpuMetrics> {
     let is_recently_seen = |node: &&std::sync::Arc<Node>| {
-        let silence = ctx.live.silence(&node.name);
+        let silence = ctx.soft_state.silence(&node.name);
         silence.is_some_and(|silence| silence.silent_ms <= SAMPLE_AGE_MS_MAX)
     };
     let node_gpus = |node: &std::sync::Arc<Node>| {
-        let devices = ctx.live.devices(&node.name);
+        let devices = ctx.soft_state.devices(&node.name);
         devices
             .into_iter()
             .filter_map(|device| GpuMetrics::new(node.name.as_str(), device))

@@ -64,6 +64,6 @@ async fn run_preview(
     project: &ProjectName,
     job: &PreviewJob,
 ) -> Result<Response, ApiError> {
-    let json = supervisor::run(&ctx.group.program, &ctx.store, project, job).await?;
+    let json = supervisor::run(&ctx.identity.executable, &ctx.store, project, job).await?;
     Ok(([(CONTENT_TYPE, "application/json")], json).into_response())
 }

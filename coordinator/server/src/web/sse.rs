@@ -85,7 +85,7 @@ async fn wait_for_revocation(ctx: &ServerContext, authorization: &AuthzContext) 
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     loop {
         ticks.tick().await;
-        if let Err(status) = authorization.permit(&ctx.replicated.local_view().state) {
+        if let Err(status) = authorization.authorize(&ctx.replicated.local_view().state) {
             return status;
         }
     }

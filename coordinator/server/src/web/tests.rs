@@ -203,9 +203,9 @@ async fn search_is_unavailable_until_read_model_catches_up() {
     let stop = CancellationToken::new();
     let following = runyard_transport::task::spawn(
         "read-model",
-        read_model_updater::follow(
+        read_model_updater::keep_updated(
             stage.ctx.history_context(),
-            stage.ctx.group.id_and_generation(),
+            stage.ctx.identity.id_and_generation(),
             stop.clone(),
         ),
     );
@@ -347,8 +347,9 @@ async fn add_node(stage: &TestServer) {
     use runyard_state::{Command, CreateToken, JoinNode, NodeHello};
     use runyard_types::{ByteSize, CpuMilli, Digest};
     let name = NodeName::new("box").expect("a name");
-    let token =
-        runyard_transport::token::JoinToken::generate(stage.ctx.group.authorities().shown.pin());
+    let token = runyard_transport::token::JoinToken::generate(
+        stage.ctx.identity.authorities().current.pin(),
+    );
     let id = token.id.as_str().to_owned();
     let (hash, ttl) = (token.hash(), Some(runyard_types::DurationMs(60_000)));
     let create = CreateToken {
@@ -375,7 +376,7 @@ async fn add_node(stage: &TestServer) {
         simulated: false,
         unhealthy: None,
         busy: None,
-        sign: None,
+        warning: None,
         versions: Default::default(),
     };
     let hello = NodeHello {
@@ -398,13 +399,13 @@ async fn add_node(stage: &TestServer) {
         until: None,
         reach: Default::default(),
         taints: Default::default(),
-        chains: true,
+        supports_prefetch: true,
         trouble: None,
         workers: Vec::new(),
     };
     stage.propose(Command::NodeHello(Box::new(hello))).await;
     let (send, _) = tokio::sync::mpsc::channel(1);
-    stage.ctx.live.open_session(&name, send, Default::default());
+    stage.ctx.soft_state.open_session(&name, send, Default::default());
     let live = |index: u32, last| runyard_proto::v1::Device {
         index,
         uuid: format!("GPU-{index}"),
@@ -433,7 +434,7 @@ async fn add_node(stage: &TestServer) {
         memory_used_bytes: Some(0),
         ..Default::default()
     };
-    stage.ctx.live.set_devices(&name, vec![live(0, full), live(1, little)]);
+    stage.ctx.soft_state.set_devices(&name, vec![live(0, full), live(1, little)]);
 }
 
 /// Checks the rules of `promtool check metrics` and of the text format, and returns the samples.

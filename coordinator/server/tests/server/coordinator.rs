@@ -324,7 +324,7 @@ async fn prefetched_task_reports_waiting_and_is_requeued_if_predecessor_is_slow(
     // The running workers do not finish, so the prefetched one is eventually requeued.
     let set = agent.desired(|set| set.tombstones.iter().any(|stop| stop.key == behind.key)).await;
     let tombstone = set.tombstones.iter().find(|stop| stop.key == behind.key).expect("it is there");
-    assert!(tombstone.reason.contains("given back"), "{tombstone:?}");
+    assert!(tombstone.reason.contains("requeued"), "{tombstone:?}");
     let unstarted = WorkerReport { exit: None, ..released(&behind.key, false) };
     agent.report(unstarted).await;
     let gone = |set: &DesiredSet| set.workers.iter().all(|worker| worker.key != behind.key);

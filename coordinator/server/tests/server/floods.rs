@@ -131,7 +131,7 @@ async fn a38_ten_thousand_half_open_handshakes_do_not_block_clients() {
     let _alone = Alone::wait().await;
     let group = Arc::new(Group::start().await);
     let witness = Witness::watch(&group).await;
-    let room = limits::ListenerLimits::of(descriptor_limit());
+    let room = limits::ListenerLimits::for_descriptor_limit(descriptor_limit());
     // The flood's client sockets use this process's file descriptors too.
     let held_max = (usize::try_from(descriptor_limit()).expect("fits") / 2).min(ATTACKS);
     let mut held = VecDeque::new();

@@ -36,7 +36,7 @@ impl StateMachine for Entries {
 fn append(dir: &Path, entries: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let raft = dir.join("raft");
     let identity = runyard_consensus::identity(&raft, &OsDisk).expect("a peer");
-    let config = RaftConfig::new(raft, identity.group, identity.peer);
+    let config = RaftConfig::new(raft, identity.cluster_id, identity.peer);
     let all = Entries::default();
     let seen = Arc::clone(&all.0);
     let handle = runyard_consensus::start(config, Arc::new(OsDisk), all).expect("started");

@@ -30,13 +30,13 @@ impl State {
         let ArchiveRuns {
             project,
             runs,
-            copies: copied_digest,
+            copied_digest,
             events_to,
             from,
             to,
             manifest,
             replicas,
-            behind: base_manifest,
+            base_manifest,
         } = command;
         let existing = self.archives.get(&project);
         let mut archive =
@@ -56,7 +56,7 @@ impl State {
         for name in &runs {
             let run =
                 self.run(&project, name).ok_or_else(|| CommandError::not_found("run", name))?;
-            if !self.may_leave(run) && !planted(Bug::ArchiveDropsLive) {
+            if !self.is_run_archivable(run) && !planted(Bug::ArchiveDropsLive) {
                 return Err(CommandError::precondition(format!(
                     "cannot archive run {name}: it still has pending work"
                 )));
@@ -74,7 +74,7 @@ impl State {
         }
 
         for name in &runs {
-            self.let_go(&project, name, &mut archive);
+            self.move_run_to_archive(&project, name, &mut archive);
         }
         if !runs.is_empty() {
             self.defragment_tasks(&project);
@@ -95,15 +95,17 @@ impl State {
 
     /// Returns whether `run` can be archived: it has finished, its workers' resources are released,
     /// and their logs and metrics are sealed.
-    pub fn may_leave(&self, run: &Run) -> bool {
+    pub fn is_run_archivable(&self, run: &Run) -> bool {
         let mut tasks = self.tasks_of(run);
         run.state.is_final()
-            && tasks.all(|task| task.attempts.iter().all(|attempt| self.is_past(task, attempt)))
+            && tasks.all(|task| {
+                task.attempts.iter().all(|attempt| self.is_attempt_archivable(task, attempt))
+            })
     }
 
     /// Returns whether `attempt` can be archived: it has ended and is released, and its logs and
     /// metrics are sealed.
-    pub(super) fn is_past(&self, task: &Task, attempt: &Attempt) -> bool {
+    pub(super) fn is_attempt_archivable(&self, task: &Task, attempt: &Attempt) -> bool {
         // Attempts stored before the settle time was recorded fall back to their end time.
         let settled_at = attempt.settled_at.or(attempt.ended_at);
         let age = match attempt.settled {
@@ -158,12 +160,14 @@ impl State {
     /// Returns whether `event` is in the archive. Cluster-wide events are archived with the project
     /// `default`.
     pub fn has_archived(&self, event: &Event) -> bool {
-        self.archives.get(&event.home()).is_some_and(|archive| event.number <= archive.events_to)
+        self.archives
+            .get(&event.archive_project())
+            .is_some_and(|archive| event.number <= archive.events_to)
     }
 
     /// Returns the error for a command on a run that is not in the state, because it is archived or
     /// does not exist.
-    pub(super) fn missing(&self, project: &ProjectName, run: &RunName) -> CommandError {
+    pub(super) fn missing_run_error(&self, project: &ProjectName, run: &RunName) -> CommandError {
         if self.is_archived(project, run) {
             CommandError::precondition(format!(
                 "run {run} is archived and cannot be changed; `runyard retry {run}` resubmits it as a new run"
@@ -174,14 +178,19 @@ impl State {
     }
 
     /// Removes a run and its tasks from the state, and records its number and verdicts in `archive`.
-    pub(super) fn let_go(&mut self, project: &ProjectName, name: &RunName, archive: &mut Archive) {
+    pub(super) fn move_run_to_archive(
+        &mut self,
+        project: &ProjectName,
+        name: &RunName,
+        archive: &mut Archive,
+    ) {
         let Some(run) = self.run(project, name).cloned() else { return };
         let archived = archive.pipelines.entry(name.pipeline.clone()).or_default();
 
         let tasks: Vec<Arc<Task>> = self.tasks_of(&run).cloned().collect();
         for task in tasks {
             if let (Some(_), Some(stage)) = (&task.gate, &task.stage) {
-                *archived.judged.entry(stage.clone()).or_default() += 1;
+                *archived.verdict_counts.entry(stage.clone()).or_default() += 1;
             }
             self.tasks.remove_mut(&task.key);
         }

@@ -20,7 +20,7 @@ impl State {
             ));
         }
 
-        let change = match (&authorities.next, &authorities.last) {
+        let change = match (&authorities.next, &authorities.previous) {
             (Some(_), _) => self.wording().ca_added(),
             (None, Some(_)) => self.wording().ca_switched(),
             (None, None) => self.wording().ca_retired(),
@@ -52,7 +52,7 @@ mod tests {
                 key: Ciphertext(name.as_bytes().to_vec()),
             };
             let (shown, next) = (authority("old"), next.map(authority));
-            let authorities = CaBundle { revision, shown, next, last: None };
+            let authorities = CaBundle { revision, active: shown, next, previous: None };
             let command = SetCaBundle { authorities, key: 0, principal: "ada".into() };
             let command = Command::SetAuthorities(Box::new(command));
             let applied = state.apply(index, EntryTimestamp::default(), command);

@@ -16,7 +16,7 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let run = self
             .run(&command.project, &command.run)
-            .ok_or_else(|| self.missing(&command.project, &command.run))?;
+            .ok_or_else(|| self.missing_run_error(&command.project, &command.run))?;
         if run.state.is_final() {
             return Err(CommandError::precondition(format!(
                 "run {} has already finished ({})",

@@ -48,7 +48,7 @@ impl State {
         let (predecessor_task, predecessor_attempt) = self
             .attempt(predecessor)
             .ok_or_else(|| CommandError::not_found("attempt", predecessor))?;
-        let Some(node) = self.nodes.get(&worker.node).filter(|node| node.chains) else {
+        let Some(node) = self.nodes.get(&worker.node).filter(|node| node.supports_prefetch) else {
             return refuse(format!("the agent on {} does not support prefetching", worker.node));
         };
         let [predecessor_worker] = predecessor_attempt.workers.as_slice() else {
@@ -63,7 +63,7 @@ impl State {
         if predecessor_task.resources != task.resources || task.resources.gpu.count > 0 {
             return refuse("their resources differ or include devices".to_owned());
         }
-        if let Some(next) = node.next.get(predecessor) {
+        if let Some(next) = node.prefetch_successors.get(predecessor) {
             return refuse(format!("{next} is already waiting for it"));
         }
 
@@ -79,7 +79,7 @@ impl State {
                 return refuse("that attempt is stopping or has ended".to_owned());
             }
 
-            let Some(earlier) = &current.after else { return Ok(()) };
+            let Some(earlier) = &current.predecessor else { return Ok(()) };
             chain_length += 1;
             if chain_length > CHAIN_MAX {
                 return refuse(format!("{CHAIN_MAX} attempts are already waiting for it"));
@@ -92,29 +92,34 @@ impl State {
     /// Unlinks a released attempt from its chain and passes its allocation, if any, to its
     /// successor. Returns `true` if the caller has nothing to free, because the successor took the
     /// allocation or the attempt never had one.
-    pub(super) fn hand_over(&mut self, node: &NodeName, released: &AttemptKey) -> bool {
-        let predecessor = self.attempt(released).and_then(|(_, attempt)| attempt.after.clone());
+    pub(super) fn pass_allocation_to_successor(
+        &mut self,
+        node: &NodeName,
+        released: &AttemptKey,
+    ) -> bool {
+        let predecessor =
+            self.attempt(released).and_then(|(_, attempt)| attempt.predecessor.clone());
         let Ok(entity) = self.node_mut(node) else { return false };
-        let successor = entity.next.remove(released);
+        let successor = entity.prefetch_successors.remove(released);
         if let Some(predecessor) = &predecessor {
-            entity.next.remove(predecessor);
+            entity.prefetch_successors.remove(predecessor);
             if let Some(successor) = &successor {
-                entity.next.insert(predecessor.clone(), successor.clone());
+                entity.prefetch_successors.insert(predecessor.clone(), successor.clone());
             }
         }
 
         let Some(successor) = successor else { return predecessor.is_some() };
         let wall = self.clock.wall;
-        let elapsed = self.steady();
+        let elapsed = self.elapsed_if_recorded();
         let inherits_allocation = predecessor.is_none();
         let Ok(task) = self.task_mut(&successor.task) else { return true };
         let Some(attempt) = task.attempt_mut(successor.number) else {
             return true;
         };
 
-        attempt.after = predecessor;
+        attempt.predecessor = predecessor;
         if inherits_allocation && attempt.outcome.is_none() {
-            attempt.go = true;
+            attempt.may_start = true;
             attempt.placed_at = wall;
             attempt.placed = elapsed;
         }
@@ -129,9 +134,9 @@ impl State {
         reason: &str,
     ) {
         let Some(entity) = self.nodes.get(node) else { return };
-        let waiting: Vec<AttemptKey> = entity.next.values().cloned().collect();
+        let waiting: Vec<AttemptKey> = entity.prefetch_successors.values().cloned().collect();
         for key in waiting {
-            self.give_back(ctx, &key, reason);
+            self.requeue_prefetched_attempt(ctx, &key, reason);
         }
     }
 
@@ -143,19 +148,25 @@ impl State {
         first: &AttemptKey,
         reason: &str,
     ) {
-        let successor_of =
-            |state: &Self, key: &AttemptKey| state.nodes.get(node)?.next.get(key).cloned();
+        let successor_of = |state: &Self, key: &AttemptKey| {
+            state.nodes.get(node)?.prefetch_successors.get(key).cloned()
+        };
         let mut waiting = successor_of(self, first);
         while let Some(key) = waiting {
-            self.give_back(ctx, &key, reason);
+            self.requeue_prefetched_attempt(ctx, &key, reason);
             waiting = successor_of(self, &key);
         }
     }
 
     /// Asks a prefetched attempt that is still waiting to stop, so that its task is requeued.
-    pub(super) fn give_back(&mut self, ctx: &mut ApplyContext, key: &AttemptKey, reason: &str) {
+    pub(super) fn requeue_prefetched_attempt(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &AttemptKey,
+        reason: &str,
+    ) {
         let is_waiting =
-            |(_, attempt): (_, &Attempt)| attempt.is_behind() && attempt.stop.is_none();
+            |(_, attempt): (_, &Attempt)| attempt.is_prefetched() && attempt.stop.is_none();
         if !self.attempt(key).is_some_and(is_waiting) {
             return;
         }

@@ -62,7 +62,7 @@ impl State {
         // same name repeatedly.
         let existing =
             progress.saved.iter().position(|checkpoint| parts > 1 && checkpoint.step == step);
-        if parts > 1 && existing.is_none() && progress.is_crowded(saved_at) {
+        if parts > 1 && existing.is_none() && progress.is_too_old_for_partial_limit(saved_at) {
             return Err(CommandError::precondition(format!(
                 "checkpoint {step} of {worker} is older than all checkpoints still waiting for other \
                  workers' parts"
@@ -77,7 +77,7 @@ impl State {
                 step: step.clone(),
                 saved_at,
                 parts: Default::default(),
-                whole: false,
+                is_complete: false,
             };
             progress.saved.insert(index, empty);
         }
@@ -85,13 +85,15 @@ impl State {
         let checkpoint = &mut progress.saved[index];
         checkpoint.parts.insert(worker.rank, CheckpointPart { root, bytes });
         checkpoint.saved_at = checkpoint.saved_at.max(saved_at);
-        checkpoint.whole = checkpoint.parts.len() == parts;
+        checkpoint.is_complete = checkpoint.parts.len() == parts;
         let saved_at = checkpoint.saved_at;
-        if checkpoint.whole && progress.last.as_ref().is_none_or(|last| last.saved_at <= saved_at) {
+        if checkpoint.is_complete
+            && progress.last.as_ref().is_none_or(|last| last.saved_at <= saved_at)
+        {
             progress.last = Some(CheckpointRef { attempt: key.number, step, saved_at });
         }
 
-        progress.make_room();
+        progress.drop_excess_partial();
         prune_old_checkpoints(task, config.keep as usize);
         Ok(CommandReply::Done)
     }
@@ -124,7 +126,7 @@ impl State {
             let previous = progress
                 .saved
                 .iter()
-                .rfind(|checkpoint| checkpoint.whole)
+                .rfind(|checkpoint| checkpoint.is_complete)
                 .map(|checkpoint| checkpoint.saved_at);
             if counts_loss
                 && let (Some(lost), Some(since)) =
@@ -161,13 +163,13 @@ impl State {
 
         // A silent node may have died as soon as it fell silent, so do not count the time since
         // then.
-        let silence = attempt.workers.iter().filter_map(|worker| self.silence(worker)).max();
+        let silence = attempt.workers.iter().filter_map(|worker| self.node_silence(worker)).max();
         let until = self.clock.wall.0.saturating_sub(silence.unwrap_or_default().0);
 
         let Ok(task) = self.task_mut(&key.task) else { return };
         let Some(attempt) = task.attempt_mut(key.number) else { return };
         if let Some(progress) = &mut attempt.progress {
-            progress.saved.retain(|checkpoint| checkpoint.whole);
+            progress.saved.retain(|checkpoint| checkpoint.is_complete);
         }
 
         let Some(started_at) = attempt.started_at else { return };
@@ -195,7 +197,7 @@ fn matches_reference(checkpoint: &Checkpoint, reference: &CheckpointRef) -> bool
 pub(super) fn newest_checkpoint(task: &Task) -> Option<CheckpointRef> {
     task.attempts.iter().rev().find_map(|attempt| {
         let saved = &attempt.progress.as_ref()?.saved;
-        let newest = saved.iter().rev().find(|checkpoint| checkpoint.whole)?;
+        let newest = saved.iter().rev().find(|checkpoint| checkpoint.is_complete)?;
         Some(CheckpointRef {
             attempt: attempt.number,
             step: newest.step.clone(),
@@ -223,7 +225,7 @@ fn prune_old_checkpoints(task: &mut Task, keep: usize) {
             if retained >= keep {
                 progress.saved.remove(index);
             } else {
-                retained += usize::from(progress.saved[index].whole);
+                retained += usize::from(progress.saved[index].is_complete);
             }
         }
     }

@@ -30,13 +30,13 @@ impl State {
                     run.state.as_str()
                 )));
             }
-            Some(run) if !self.may_leave(run) => {
+            Some(run) if !self.is_run_archivable(run) => {
                 return Err(CommandError::precondition(format!(
                     "run {name} has finished, but its last logs and metrics are still being uploaded; try \
                      again in a moment"
                 )));
             }
-            None if !archive.has(&name) => return Err(self.missing(&project, &name)),
+            None if !archive.has(&name) => return Err(self.missing_run_error(&project, &name)),
             Some(_) | None => {}
         }
 
@@ -60,7 +60,7 @@ impl State {
             )));
         }
 
-        self.let_go(&project, &name, &mut archive);
+        self.move_run_to_archive(&project, &name, &mut archive);
         if let Some(archived) = archive.pipelines.get_mut(&name.pipeline) {
             archived.remove(name.number);
         }
@@ -137,8 +137,8 @@ impl State {
         alias.or_else(|| {
             let deployments =
                 self.deployments.values().filter(|deployment| deployment.project == *project);
-            let serving =
-                deployments.filter_map(|deployment| Some((deployment, deployment.standing()?)));
+            let serving = deployments
+                .filter_map(|deployment| Some((deployment, deployment.serving_or_displaced()?)));
             let mut serving = serving.filter(|(_, revision)| {
                 is_made_by_run(&revision.spec.model, revision.spec.model_version)
             });

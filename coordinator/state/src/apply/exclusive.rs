@@ -36,7 +36,7 @@ impl State {
         let unreleased =
             attempt.workers.iter().filter(|worker| worker.phase != WorkerPhase::Released);
         let silence =
-            unreleased.filter_map(|worker| self.silence(worker)).min().unwrap_or_default();
+            unreleased.filter_map(|worker| self.node_silence(worker)).min().unwrap_or_default();
         if silence < lease {
             return Err(CommandError::precondition(format!(
                 "attempt {key} belongs to an exclusive stage with a lease of {lease}, but its node has been \
@@ -46,19 +46,19 @@ impl State {
 
         let task = self.task_mut(&key.task)?;
         if let Some(attempt) = task.attempt_mut(key.number) {
-            attempt.lease_over = true;
+            attempt.is_lease_expired = true;
         }
         Ok(has_ended)
     }
 
     /// Returns how long the worker's node has been silent, or `None` if the node is unknown.
-    pub(super) fn silence(&self, worker: &Worker) -> Option<DurationMs> {
+    pub(super) fn node_silence(&self, worker: &Worker) -> Option<DurationMs> {
         let since = self.nodes.get(&worker.node)?.silent_since.unwrap_or(self.clock.elapsed);
         Some(DurationMs(self.clock.elapsed.0.saturating_sub(since.0)))
     }
 
     /// Returns whether a worker of an exclusive task might still be running.
-    pub(crate) fn may_live(&self, worker: &Worker, lease_over: bool) -> bool {
+    pub(crate) fn may_be_running(&self, worker: &Worker, lease_over: bool) -> bool {
         let node = self.nodes.get(&worker.node);
         let is_lost = node.is_none_or(|node| node.liveness == Liveness::Lost);
         worker.phase != WorkerPhase::Released && !(is_lost && lease_over)
@@ -73,7 +73,8 @@ impl State {
         node.workers.iter().find_map(|key| {
             let lease = self.lease_of(&key.attempt.task)?;
             let (attempt, worker) = self.worker(key)?;
-            self.may_live(worker, attempt.lease_over).then(|| (key.attempt.clone(), lease))
+            self.may_be_running(worker, attempt.is_lease_expired)
+                .then(|| (key.attempt.clone(), lease))
         })
     }
 

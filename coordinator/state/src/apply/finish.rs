@@ -44,9 +44,9 @@ impl State {
         }
         if let Some((_, attempt)) = self.attempt(&key)
             && command.outcome == Outcome::Succeeded
-            && !attempt.go
+            && !attempt.may_start
         {
-            let reason = match &attempt.after {
+            let reason = match &attempt.predecessor {
                 Some(predecessor) => format!("{predecessor} has not been released"),
                 None => "its gang was never prepared".to_owned(),
             };
@@ -55,7 +55,7 @@ impl State {
             )));
         }
 
-        let keeps_known_ends = self.keeps_known_ends();
+        let keeps_known_ends = self.keeps_completed_logs();
         for (rank, end) in command.log_ends.iter().enumerate() {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
             self.worker_mut(&worker_key, |worker| {
@@ -90,7 +90,7 @@ impl State {
         }
 
         self.end_attempt(ctx, &key, command.outcome, command.exit)?;
-        self.settle(&key);
+        self.mark_settled_if_done(&key);
         Ok(CommandReply::Done)
     }
 
@@ -100,21 +100,21 @@ impl State {
         command: &StopAttempt,
     ) -> Result<CommandReply, CommandError> {
         self.check_current(&command.attempt)?;
-        if !command.give_back {
+        if !command.requeue {
             self.request_stop(ctx, &command.attempt, command.cause, &command.reason);
             return Ok(CommandReply::Done);
         }
 
         // The attempt may have inherited its allocation in the meantime. In that case it keeps
         // running.
-        if !self.attempt(&command.attempt).is_some_and(|(_, attempt)| attempt.is_behind()) {
+        if !self.attempt(&command.attempt).is_some_and(|(_, attempt)| attempt.is_prefetched()) {
             return Err(CommandError::precondition(format!(
                 "attempt {} is not waiting for another attempt's allocation",
                 command.attempt
             )));
         }
 
-        self.give_back(ctx, &command.attempt, &command.reason);
+        self.requeue_prefetched_attempt(ctx, &command.attempt, &command.reason);
         Ok(CommandReply::Done)
     }
 
@@ -134,7 +134,7 @@ impl State {
         let (task, attempt) =
             self.attempt(key).ok_or_else(|| CommandError::not_found("attempt", key))?;
 
-        let current = task.newest();
+        let current = task.newest_attempt_number();
         if key.number != current {
             return Err(CommandError::Stale {
                 attempt: key.to_string(),
@@ -189,7 +189,7 @@ impl State {
             cause,
             reason: reason.to_owned(),
             index,
-            given_back: is_requeued,
+            is_requeued,
             preempted: false,
         });
         self.emit(
@@ -236,7 +236,7 @@ impl State {
                 );
             }
             None => {
-                self.transition_task(ctx, &key.task, TaskState::of(&outcome), &reason);
+                self.transition_task(ctx, &key.task, TaskState::from_outcome(&outcome), &reason);
                 if matches!(outcome, Outcome::Ended { cause: Cause::Failure | Cause::Error, .. }) {
                     self.fail_fast(ctx, key);
                 }
@@ -274,15 +274,15 @@ impl State {
 
         // An attempt that was requeued before it started, or was evicted or preempted, does not
         // count as a try.
-        let is_requeued = attempt.stop.as_ref().is_some_and(|stop| stop.given_back)
+        let is_requeued = attempt.stop.as_ref().is_some_and(|stop| stop.is_requeued)
             && matches!(outcome, Outcome::Ended { cause: Cause::Error, .. });
-        let was_prefetched = attempt.after.is_some();
-        let allocation_time = attempt.had_room(clock, clock.elapsed);
+        let was_prefetched = attempt.predecessor.is_some();
+        let allocation_time = attempt.allocation_time(clock, clock.elapsed);
 
         attempt.outcome = Some(outcome.clone());
         attempt.ended_at = Some(wall);
         attempt.exit = exit;
-        let usage = attempt.spent(wall);
+        let usage = attempt.resource_usage(wall);
 
         let (outcome_name, reason) = match &outcome {
             Outcome::Succeeded => ("succeeded", String::new()),
@@ -311,7 +311,7 @@ impl State {
         if let Some(progress) = self.progress_mut(&key.task) {
             progress.spent += usage;
             if has_result && !was_prefetched {
-                progress.took(allocation_time.0);
+                progress.record_duration(allocation_time.0);
             }
         }
 
@@ -326,7 +326,7 @@ impl State {
 
         self.record_usage(key);
         self.record_lost_work(key, &outcome);
-        self.settle(key);
+        self.mark_settled_if_done(key);
         Ok(AttemptEnd { outcome, reason, is_requeued })
     }
 
@@ -340,7 +340,7 @@ impl State {
     ) -> Option<DurationMs> {
         if let Parent::Revision { deployment, revision } = &key.task.parent {
             let revision = self.deployment(&key.task.project, deployment)?.revision(*revision)?;
-            if !revision.wants(self.tasks.get(&key.task)?) {
+            if !revision.wants_replica(self.tasks.get(&key.task)?) {
                 return None;
             }
             return replica_restart_backoff(revision.state, key.number, outcome);

@@ -24,7 +24,7 @@ const TASKS_MAX: usize = 1_000;
 const EXPIRY_SCAN_BATCH: usize = 16;
 
 impl State {
-    pub(crate) fn once(
+    pub(crate) fn apply_idempotent(
         &mut self,
         ctx: &mut ApplyContext,
         request: IdempotentCommand,

@@ -17,15 +17,15 @@ const WRAPPED_KEYS_MAX: usize = 32;
 
 impl State {
     /// Returns the number of the current encryption key. 0 is the cluster's initial key.
-    pub fn sealing_key(&self) -> u64 {
-        self.sealing.as_ref().map_or(0, |keys| keys.number)
+    pub fn encryption_key_number(&self) -> u64 {
+        self.encryption_keys.as_ref().map_or(0, |keys| keys.number)
     }
 
     /// Returns the secrets that are still encrypted with an older key.
     pub fn secrets_with_old_key(
         &self,
     ) -> impl Iterator<Item = (&(ProjectName, SecretName), &Arc<Secret>)> {
-        let current_key = self.sealing_key();
+        let current_key = self.encryption_key_number();
         self.secrets.iter().filter(move |(_, secret)| secret.key < current_key)
     }
 
@@ -34,8 +34,8 @@ impl State {
     #[must_use]
     pub fn without_wrapped_keys(&self) -> Self {
         let mut state = self.clone();
-        if let Some(keys) = &mut state.sealing {
-            Arc::make_mut(keys).handed_on.clear();
+        if let Some(keys) = &mut state.encryption_keys {
+            Arc::make_mut(keys).wrapped_keys.clear();
         }
         state
     }
@@ -43,7 +43,7 @@ impl State {
     /// Rejects data that was not encrypted with the current key, which happens if the key was
     /// rotated while the command was in flight.
     pub(super) fn check_current_encryption_key(&self, number: u64) -> Result<(), CommandError> {
-        if number == self.sealing_key() {
+        if number == self.encryption_key_number() {
             return Ok(());
         }
         Err(CommandError::conflict("the cluster's sealing key was rotated concurrently; try again"))
@@ -54,22 +54,22 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetEncryptionKey,
     ) -> Result<CommandReply, CommandError> {
-        let SetEncryptionKey { number, handed_on: wrapped_key, authorities, principal } = command;
+        let SetEncryptionKey { number, wrapped_key, authorities, principal } = command;
         let revision = |bundle: Option<&CaBundle>| bundle.map(|bundle| bundle.revision);
-        let is_next = number == self.sealing_key() + 1;
+        let is_next = number == self.encryption_key_number() + 1;
         if !is_next || revision(authorities.as_ref()) != revision(self.authorities.as_deref()) {
             return Err(CommandError::conflict(
                 "the cluster's sealing key or CAs were changed concurrently; try again",
             ));
         }
 
-        let mut keys = self.sealing.as_deref().cloned().unwrap_or_default();
+        let mut keys = self.encryption_keys.as_deref().cloned().unwrap_or_default();
         keys.number = number;
-        keys.handed_on.push(wrapped_key);
-        let surplus = keys.handed_on.len().saturating_sub(WRAPPED_KEYS_MAX);
-        keys.handed_on.drain(..surplus);
+        keys.wrapped_keys.push(wrapped_key);
+        let surplus = keys.wrapped_keys.len().saturating_sub(WRAPPED_KEYS_MAX);
+        keys.wrapped_keys.drain(..surplus);
 
-        self.sealing = Some(keys.into());
+        self.encryption_keys = Some(keys.into());
         self.authorities = authorities.map(Arc::new);
         self.emit(ctx, None, EventKind::SealingKeyReplaced { principal });
         Ok(CommandReply::Done)
@@ -136,7 +136,8 @@ mod tests {
         fn replace(&mut self, number: u64, revision: Option<u64>) -> Result<CommandReply, String> {
             let handed_on = Ciphertext(number.to_be_bytes().to_vec());
             let (authorities, principal) = (revision.map(authorities), "ada".to_owned());
-            let command = SetEncryptionKey { number, handed_on, authorities, principal };
+            let command =
+                SetEncryptionKey { number, wrapped_key: handed_on, authorities, principal };
             self.apply(Command::SetSealingKey(Box::new(command)))
         }
 
@@ -153,7 +154,7 @@ mod tests {
     fn authorities(revision: u64) -> CaBundle {
         let key = Ciphertext(vec![7]);
         let shown = StoredCa { certificates: "pem".into(), key };
-        CaBundle { revision, shown, next: None, last: None }
+        CaBundle { revision, active: shown, next: None, previous: None }
     }
 
     #[test]
@@ -214,12 +215,12 @@ mod tests {
         world.state.version = STATE_VERSION;
         let many = WRAPPED_KEYS_MAX as u64 + 3;
         (1..=many).for_each(|number| drop(world.replace(number, None).expect("the next")));
-        let keys = world.state.sealing.clone().expect("it has one");
-        assert_eq!((keys.number, keys.handed_on.len()), (many, WRAPPED_KEYS_MAX));
-        assert_eq!(keys.handed_on.last(), Some(&Ciphertext(many.to_be_bytes().to_vec())));
+        let keys = world.state.encryption_keys.clone().expect("it has one");
+        assert_eq!((keys.number, keys.wrapped_keys.len()), (many, WRAPPED_KEYS_MAX));
+        assert_eq!(keys.wrapped_keys.last(), Some(&Ciphertext(many.to_be_bytes().to_vec())));
         let kept = world.state.without_wrapped_keys();
-        assert_eq!(kept.sealing_key(), many);
-        assert!(kept.sealing.expect("its number").handed_on.is_empty());
-        assert_eq!(world.state.sealing, Some(keys), "the group's own has them");
+        assert_eq!(kept.encryption_key_number(), many);
+        assert!(kept.encryption_keys.expect("its number").wrapped_keys.is_empty());
+        assert_eq!(world.state.encryption_keys, Some(keys), "the group's own has them");
     }
 }

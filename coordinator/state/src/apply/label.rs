@@ -6,7 +6,7 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-use super::taint::from_token;
+use super::taint::fixed_by_token_error;
 
 /// Maximum number of operator labels per node.
 const LABELS_MAX: usize = 64;
@@ -21,11 +21,11 @@ impl State {
         let node = self.nodes.get(&name).ok_or_else(|| CommandError::not_found("node", &name))?;
         for key in add.keys().chain(&remove) {
             if node.binding.labels.contains_key(key) {
-                return Err(from_token(&format!("label {key}"), &name));
+                return Err(fixed_by_token_error(&format!("label {key}"), &name));
             }
         }
         for key in &remove {
-            if node.labels.contains_key(key) && !node.given_labels.contains_key(key) {
+            if node.labels.contains_key(key) && !node.operator_labels.contains_key(key) {
                 return Err(CommandError::precondition(format!(
                     "label {key} of node {name} is set by its agent: restart the agent without `--label \
                      {key}=…`, or override the label with another value"
@@ -33,10 +33,10 @@ impl State {
             }
         }
 
-        let mut labels = node.given_labels.clone();
+        let mut labels = node.operator_labels.clone();
         labels.retain(|key, _| !remove.contains(key));
         labels.extend(add);
-        if labels == node.given_labels {
+        if labels == node.operator_labels {
             return Ok(CommandReply::Done);
         }
         if labels.len() > LABELS_MAX {
@@ -45,7 +45,7 @@ impl State {
             });
         }
 
-        self.node_mut(&name)?.given_labels.clone_from(&labels);
+        self.node_mut(&name)?.operator_labels.clone_from(&labels);
         let labels = labels.into_iter().map(|(key, value)| format!("{key}={value}")).collect();
         self.emit(ctx, None, EventKind::NodeLabelled { node: name, labels, principal });
         Ok(CommandReply::Done)

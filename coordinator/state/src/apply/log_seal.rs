@@ -61,7 +61,7 @@ impl State {
             }
         })?;
 
-        self.settle(&command.worker.attempt);
+        self.mark_settled_if_done(&command.worker.attempt);
         Ok(CommandReply::Sealed(command.to))
     }
 }

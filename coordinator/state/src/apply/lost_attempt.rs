@@ -52,7 +52,7 @@ impl State {
         task: &TaskKey,
     ) -> Result<(), CommandError> {
         let Some(reason) = self.replaceable.get(task).cloned() else { return Ok(()) };
-        let number = self.tasks.get(task).map_or(0, |task| task.newest());
+        let number = self.tasks.get(task).map_or(0, |task| task.newest_attempt_number());
         let key = AttemptKey { task: task.clone(), number };
 
         if !planted(Bug::LostFence) {
@@ -72,8 +72,8 @@ impl State {
     ) {
         self.replaceable.remove_mut(&key.task);
         // As far as is known, a prefetched attempt has not started, so it does not count as a try.
-        if self.attempt(key).is_some_and(|(_, attempt)| attempt.is_behind()) {
-            self.give_back(ctx, key, reason);
+        if self.attempt(key).is_some_and(|(_, attempt)| attempt.is_prefetched()) {
+            self.requeue_prefetched_attempt(ctx, key, reason);
         } else {
             self.request_stop(ctx, key, Cause::Error, reason);
         }
@@ -101,7 +101,7 @@ impl State {
             if let Ok(task) = self.task_mut(&key.task)
                 && let Some(attempt) = task.attempts.last_mut()
             {
-                attempt.lease_over = false;
+                attempt.is_lease_expired = false;
             }
             let kind = EventKind::AttemptKept { attempt: key.to_string(), task: key.task.clone() };
             self.emit(ctx, Some(&key.task.project), kind);
@@ -121,6 +121,6 @@ impl State {
         let Some((_, attempt)) = self.attempt(key) else { return false };
         let outcome = Outcome::Ended { cause: Cause::Error, reason: reason.to_owned() };
         attempt.stop.is_none()
-            && (attempt.is_behind() || self.retry_after(key, &outcome, 1).is_some())
+            && (attempt.is_prefetched() || self.retry_after(key, &outcome, 1).is_some())
     }
 }

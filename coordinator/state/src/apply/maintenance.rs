@@ -24,9 +24,9 @@ impl State {
         command: PlanMaintenance,
     ) -> Result<CommandReply, CommandError> {
         let PlanMaintenance {
-            whom: selector,
+            selector,
             from,
-            lasts: duration,
+            duration,
             lead: lead_time,
             reason,
             principal,
@@ -51,25 +51,28 @@ impl State {
 
         let until = TimestampMs(from.0.saturating_add(duration.0));
         let first = Maintenance {
-            whom: selector,
+            selector,
             from,
             until,
             lead: lead_time,
             reason,
             principal,
-            closed: None,
-            opened: BTreeSet::new(),
+            drained: None,
+            reopened: BTreeSet::new(),
             every: interval,
         };
         // The first occurrence of a recurring window may be far in the past.
-        let window =
-            if until > self.clock.wall { Some(first) } else { first.next(self.clock.wall) };
+        let window = if until > self.clock.wall {
+            Some(first)
+        } else {
+            first.next_occurrence(self.clock.wall)
+        };
         let Some(window) = window else {
             return invalid("this maintenance window is in the past".to_owned());
         };
 
-        let selector = &window.whom;
-        if !self.nodes.values().any(|node| selector.is(node)) {
+        let selector = &window.selector;
+        if !self.nodes.values().any(|node| selector.matches(node)) {
             let kind = match selector {
                 NodeSelector::Node(_) => "node",
                 NodeSelector::Label(..) => "node with label",
@@ -125,9 +128,9 @@ impl State {
             self.nodes_to_drain(&window).map(|node| node.name.clone()).collect();
         self.record_reopened_nodes(&nodes_to_drain);
 
-        let mut drained = window.closed.clone().unwrap_or_default();
+        let mut drained = window.drained.clone().unwrap_or_default();
         drained.extend(nodes_to_drain.iter().cloned());
-        let updated = Maintenance { closed: Some(drained), ..(*window).clone() };
+        let updated = Maintenance { drained: Some(drained), ..(*window).clone() };
         self.maintenance.insert_mut(number, Arc::new(updated));
 
         for node in nodes_to_drain {
@@ -146,11 +149,11 @@ impl State {
 
         let mut changed = Vec::new();
         for (number, window) in self.maintenance.iter() {
-            let reopened = open.iter().copied().filter(|node| window.holds(node)).cloned();
+            let reopened = open.iter().copied().filter(|node| window.controls_node(node)).cloned();
             let reopened: BTreeSet<NodeName> =
-                window.opened.iter().cloned().chain(reopened).collect();
-            if reopened.len() > window.opened.len() {
-                changed.push((*number, Maintenance { opened: reopened, ..(**window).clone() }));
+                window.reopened.iter().cloned().chain(reopened).collect();
+            if reopened.len() > window.reopened.len() {
+                changed.push((*number, Maintenance { reopened, ..(**window).clone() }));
             }
         }
 
@@ -168,10 +171,10 @@ impl State {
             let Some(window) = self.maintenance.get_mut(&number).map(Arc::make_mut) else {
                 continue;
             };
-            if let Some(drained) = &mut window.closed {
+            if let Some(drained) = &mut window.drained {
                 drained.remove(node);
             }
-            window.opened.remove(node);
+            window.reopened.remove(node);
         }
     }
 
@@ -188,14 +191,19 @@ impl State {
             )));
         }
 
-        self.release_maintenance_nodes(ctx, number, window.next(wall), &window.principal)?;
+        self.release_maintenance_nodes(
+            ctx,
+            number,
+            window.next_occurrence(wall),
+            &window.principal,
+        )?;
         Ok(CommandReply::Done)
     }
 
     /// Returns whether the window must begin, or has more nodes to drain, at time `wall`.
-    pub fn is_due(&self, window: &Maintenance, wall: TimestampMs) -> bool {
+    pub fn is_maintenance_due(&self, window: &Maintenance, wall: TimestampMs) -> bool {
         let is_in_window = (window.drains_at()..window.until).contains(&wall);
-        is_in_window && (window.closed.is_none() || self.nodes_to_drain(window).next().is_some())
+        is_in_window && (window.drained.is_none() || self.nodes_to_drain(window).next().is_some())
     }
 
     /// Returns the nodes that the window still has to drain: those that are open or drained for
@@ -205,7 +213,7 @@ impl State {
         window: &'a Maintenance,
     ) -> impl Iterator<Item = &'a Arc<Node>> + use<'a> {
         self.nodes.values().filter(move |node| {
-            window.whom.is(node)
+            window.selector.matches(node)
                 && !window.has_drained_node(&node.name)
                 && (node.eligibility == Eligibility::Open || self.is_draining_for_maintenance(node))
         })
@@ -214,15 +222,16 @@ impl State {
     /// Returns whether `node` is draining for a maintenance window and has not been cordoned or
     /// drained manually since.
     pub fn is_draining_for_maintenance(&self, node: &Node) -> bool {
-        let is_drain_cause =
-            |window: &Arc<Maintenance>| window.holds(&node.name) && window.words() == node.reason;
+        let is_drain_cause = |window: &Arc<Maintenance>| {
+            window.controls_node(&node.name) && window.drain_reason() == node.reason
+        };
         node.eligibility == Eligibility::Draining && self.maintenance.values().any(is_drain_cause)
     }
 
     /// Returns when `node` must next be empty. Skips an occurrence that has already drained the
     /// node, even if an operator has reopened it.
     pub fn next_maintenance_deadline(&self, node: &Node) -> Option<TimestampMs> {
-        let windows = self.maintenance.values().filter(|window| window.whom.is(node));
+        let windows = self.maintenance.values().filter(|window| window.selector.matches(node));
         let starts = windows.filter_map(|window| {
             match (window.has_drained_node(&node.name), window.every) {
                 (false, _) => Some(window.from),
@@ -234,10 +243,11 @@ impl State {
 
     /// Returns the start and end of the node's current or next maintenance window. If an operator
     /// has reopened the node, the current occurrence no longer counts.
-    pub fn maintained(&self, node: &Node) -> Option<(TimestampMs, TimestampMs)> {
-        let windows = self.maintenance.values().filter(|window| window.whom.is(node));
+    pub fn next_maintenance_window(&self, node: &Node) -> Option<(TimestampMs, TimestampMs)> {
+        let windows = self.maintenance.values().filter(|window| window.selector.matches(node));
         let times = windows.filter_map(|window| {
-            let is_closed = window.holds(&node.name) && node.eligibility != Eligibility::Open;
+            let is_closed =
+                window.controls_node(&node.name) && node.eligibility != Eligibility::Open;
             let is_reopened = window.has_drained_node(&node.name) && !is_closed;
             let shift_ms = if is_reopened { window.every?.0 } else { 0 };
             let shifted = |time: TimestampMs| TimestampMs(time.0.saturating_add(shift_ms));
@@ -260,14 +270,14 @@ impl State {
         let wall = self.clock.wall;
         let other_windows =
             self.maintenance.iter().filter(|(other_number, _)| **other_number != number);
-        let due = other_windows.filter(|(_, window)| self.is_due(window, wall));
+        let due = other_windows.filter(|(_, window)| self.is_maintenance_due(window, wall));
         let due: Vec<u64> = due.map(|(other_number, _)| *other_number).collect();
         for other_number in due {
             self.begin_maintenance(ctx, other_number)?;
         }
 
         let window = self.maintenance_window(number)?;
-        let drained = window.closed.iter().flatten();
+        let drained = window.drained.iter().flatten();
         let is_still_draining = |name: &&NodeName| {
             self.nodes.get(*name).is_some_and(|node| self.is_draining_for_maintenance(node))
         };
@@ -291,14 +301,14 @@ impl State {
         node: NodeName,
         principal: &str,
     ) -> Result<(), CommandError> {
-        let windows = self.maintenance.values().filter(|window| window.holds(&node));
+        let windows = self.maintenance.values().filter(|window| window.controls_node(&node));
         let earliest = windows.min_by_key(|window| window.from).cloned();
         match earliest {
             Some(window) => {
                 let drain = DrainNode {
                     node,
-                    patience: Some(window.from.since(self.clock.wall)),
-                    reason: window.words(),
+                    timeout: Some(window.from.since(self.clock.wall)),
+                    reason: window.drain_reason(),
                     principal: window.principal.clone(),
                 };
                 self.drain_node(ctx, drain)?;

@@ -43,7 +43,7 @@ impl State {
             silent_since: None,
             eligibility: Eligibility::Open,
             reason: String::new(),
-            empty_by: None,
+            drain_deadline: None,
             trouble: None,
             outdated: None,
             boot_id: String::new(),
@@ -53,25 +53,25 @@ impl State {
             memory: Default::default(),
             devices: Vec::new(),
             labels: Default::default(),
-            given_labels: Default::default(),
+            operator_labels: Default::default(),
             networks: Vec::new(),
             isolation: String::new(),
             address: String::new(),
             gateway: String::new(),
             gateway_url: String::new(),
             reach: Default::default(),
-            apart: Default::default(),
+            gang_exclusions: Default::default(),
             platform: String::new(),
             mounts: Vec::new(),
             containers: String::new(),
             until: None,
             taints: Default::default(),
-            own_taints: Default::default(),
+            agent_taints: Default::default(),
             binding: binding.unwrap_or_default(),
-            chains: false,
+            supports_prefetch: false,
             workers: Default::default(),
             wedged: Default::default(),
-            next: Default::default(),
+            prefetch_successors: Default::default(),
             used: AllocatedResources::default(),
             orphans: Default::default(),
             forgotten: Default::default(),
@@ -121,8 +121,8 @@ impl State {
         node.mounts = command.mounts;
         node.containers = command.containers;
         node.until = command.until;
-        node.own_taints = command.taints;
-        node.chains = command.chains;
+        node.agent_taints = command.taints;
+        node.supports_prefetch = command.supports_prefetch;
         node.forgotten = forgotten;
         node.apply_join_binding();
 
@@ -168,9 +168,9 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetUnreachableNodes,
     ) -> Result<CommandReply, CommandError> {
-        let SetUnreachableNodes { node: name, apart: reasons } = command;
+        let SetUnreachableNodes { node: name, gang_exclusions: reasons } = command;
         let node = self.node_mut(&name)?;
-        let previous = std::mem::replace(&mut node.apart, reasons.clone());
+        let previous = std::mem::replace(&mut node.gang_exclusions, reasons.clone());
 
         // A change in the reason text alone emits no event.
         if !previous.keys().eq(reasons.keys()) {
@@ -205,9 +205,9 @@ impl State {
 
             // Skip warnings for an unhealthy device: the reason why it is withheld is more
             // informative.
-            let old_warning = old_device.and_then(|old| old.sign.as_ref());
-            if device.unhealthy.is_none() && old_warning != device.sign.as_ref() {
-                self.emit(ctx, None, health_event(&device.sign, true));
+            let old_warning = old_device.and_then(|old| old.warning.as_ref());
+            if device.unhealthy.is_none() && old_warning != device.warning.as_ref() {
+                self.emit(ctx, None, health_event(&device.warning, true));
             }
         }
     }
@@ -294,14 +294,14 @@ impl State {
         ctx: &mut ApplyContext,
         command: DrainNode,
     ) -> Result<CommandReply, CommandError> {
-        let DrainNode { node, patience: timeout, reason, principal } = command;
+        let DrainNode { node, timeout, reason, principal } = command;
         let eligibility = Eligibility::Draining;
         let name = node.clone();
         self.set_eligibility(ctx, SetEligibility { node, eligibility, reason, principal })?;
 
         let now = self.clock.elapsed;
         let deadline = timeout.map(|timeout| DurationMs(now.0.saturating_add(timeout.0)));
-        self.node_mut(&name)?.empty_by = deadline;
+        self.node_mut(&name)?.drain_deadline = deadline;
         Ok(CommandReply::Done)
     }
 
@@ -318,7 +318,7 @@ impl State {
 
         node.eligibility = eligibility;
         node.reason.clone_from(&reason);
-        node.empty_by = None;
+        node.drain_deadline = None;
 
         let eligibility_name = eligibility.as_str().to_owned();
         self.emit(

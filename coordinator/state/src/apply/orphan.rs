@@ -90,7 +90,7 @@ impl State {
             cause: Cause::Cancelled,
             reason: stop_reason,
             index,
-            given_back: false,
+            is_requeued: false,
             preempted: false,
         });
 

@@ -85,7 +85,7 @@ impl State {
         }
 
         let check_of_run =
-            || CommitCheck::of(run).filter(|check| !self.is_status_taken(&key, run, check));
+            || CommitCheck::for_run(run).filter(|check| !self.is_status_taken(&key, run, check));
         if let Some(check) = current.or_else(check_of_run) {
             self.queue_status(&key, check);
         }
@@ -152,7 +152,7 @@ impl State {
             (0..).zip(webhooks).filter(|(_, target)| target.on.contains(&occasion))
         {
             let key = OutboxKey::Notification {
-                project: event.home(),
+                project: event.archive_project(),
                 event: event.number,
                 target: index,
             };

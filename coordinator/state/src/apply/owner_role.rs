@@ -21,7 +21,7 @@ impl State {
         // A triggered run acts for its repository until a user retries it.
         if let Some(trigger) = &run.policy.trigger
             && run.retried_by.is_none()
-            && run.again.is_none()
+            && run.resubmits.is_none()
         {
             let name = &trigger.repository;
             if role > Role::Submitter && self.repository(project, name).is_none() {

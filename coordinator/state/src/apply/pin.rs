@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef, Pipeline, Source, StageKind};
 use runyard_types::{ProjectName, RunName, StageName};
 
-use super::retry::needs;
+use super::retry::depends_on;
 use crate::entity::{Ancestor, DataFiring, ModelVersion, PinnedVersion, Run, WatchedData};
 use crate::error::CommandError;
 use crate::state::State;
@@ -42,7 +42,7 @@ fn follows_promotion(pipeline: &Pipeline, stage: &StageName, model: &ModelRef) -
         gate.promote
             .as_ref()
             .is_some_and(|promote| promote.model == model.name && promote.alias == *alias)
-            && needs(pipeline, stage, &gate_stage.name)
+            && depends_on(pipeline, stage, &gate_stage.name)
     })
 }
 

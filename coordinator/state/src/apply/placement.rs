@@ -37,7 +37,7 @@ impl State {
         self.supersede_lost_attempt(ctx, &placement.task)?;
 
         let wall = self.clock.wall;
-        let elapsed = self.steady();
+        let elapsed = self.elapsed_if_recorded();
         let index = ctx.index;
         let queued_task = self.tasks.get(&placement.task);
         let queued_task =
@@ -77,18 +77,18 @@ impl State {
             started_at: None,
             ended_at: None,
             // A single worker has no gang to wait for, so starting at once saves a round trip.
-            go: placement.workers.len() == 1 && placement.after.is_none(),
+            may_start: placement.workers.len() == 1 && placement.predecessor.is_none(),
             outcome: None,
             exit: None,
             decisive: None,
             stop: None,
             fencing_token: index,
             hang: None,
-            after: placement.after.clone(),
+            predecessor: placement.predecessor.clone(),
             settled_at: None,
             placed: elapsed,
             settled: None,
-            lease_over: false,
+            is_lease_expired: false,
             used: Vec::new(),
             hour_costs,
             progress: checkpoint.map(resuming_from),
@@ -97,8 +97,10 @@ impl State {
         for (rank, (worker, share)) in placement.workers.iter().zip(shares).enumerate() {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
             let node = self.node_mut(&worker.node)?;
-            match &placement.after {
-                Some(predecessor) => drop(node.next.insert(predecessor.clone(), key.clone())),
+            match &placement.predecessor {
+                Some(predecessor) => {
+                    drop(node.prefetch_successors.insert(predecessor.clone(), key.clone()))
+                }
                 None => {
                     node.used.cpu.0 += resources.cpu.0;
                     node.used.memory.0 += resources.memory.0;
@@ -182,7 +184,7 @@ impl State {
         }
 
         // Check all attempts, not only the last: a lost node may have returned with an older one.
-        if let Some(blocking) = self.holding(task) {
+        if let Some(blocking) = self.blocking_attempt(task) {
             return Err(CommandError::precondition(format!(
                 "attempt {key}.{} has not been released",
                 blocking.number
@@ -195,7 +197,7 @@ impl State {
                 .nodes
                 .get(&worker.node)
                 .ok_or_else(|| CommandError::not_found("node", &worker.node))?;
-            self.check_worker(task, node, worker, placement.after.is_some())?;
+            self.check_worker(task, node, worker, placement.predecessor.is_some())?;
             if !nodes.insert(&worker.node) {
                 return Err(CommandError::precondition(format!(
                     "cannot place two workers of {key} on node {}",
@@ -204,7 +206,7 @@ impl State {
             }
         }
 
-        placement.after.as_ref().map_or(Ok(()), |predecessor| {
+        placement.predecessor.as_ref().map_or(Ok(()), |predecessor| {
             self.check_prefetch_placement(task, placement, predecessor)
         })
     }

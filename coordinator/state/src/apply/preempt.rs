@@ -34,7 +34,7 @@ impl Task {
     ///
     /// Replicas come first in the queue but have the normal class, so they preempt only
     /// low-priority work: deploying a model is no reason to stop training.
-    pub fn class(&self) -> i32 {
+    pub fn priority_class(&self) -> i32 {
         match self.key.parent {
             Parent::Stage { .. } => self.queue_class(),
             Parent::Revision { .. } => 0,
@@ -88,11 +88,12 @@ impl State {
         }
 
         let borrowers = self
-            .rooms
+            .preemption_reservations
             .get(&key)
             .map(|reservation| reservation.borrowers.clone())
             .unwrap_or_default();
-        self.rooms.insert_mut(key, PreemptionReservation { nodes, victims, borrowers });
+        self.preemption_reservations
+            .insert_mut(key, PreemptionReservation { nodes, victims, borrowers });
         Ok(CommandReply::Done)
     }
 
@@ -105,13 +106,13 @@ impl State {
             return Err(CommandError::not_found("queued task", &task));
         }
 
-        let mut reservation = self.rooms.get(&task).cloned().unwrap_or_default();
+        let mut reservation = self.preemption_reservations.get(&task).cloned().unwrap_or_default();
         reservation.borrowers.extend(borrowers);
         // This drops the borrowers whose placement was rejected, and bounds the set.
         reservation
             .borrowers
             .retain(|key| self.attempt(key).is_some_and(|(_, attempt)| !attempt.is_released()));
-        self.rooms.insert_mut(task, reservation);
+        self.preemption_reservations.insert_mut(task, reservation);
         Ok(CommandReply::Done)
     }
 
@@ -121,17 +122,17 @@ impl State {
         victim: &Task,
         preemptor: &Task,
     ) -> Option<PreemptionGround> {
-        if victim.class() < preemptor.class() {
+        if victim.priority_class() < preemptor.priority_class() {
             return Some(PreemptionGround::LowerClass);
         }
         if !self.preempts_within_class()
-            || victim.class() > preemptor.class()
+            || victim.priority_class() > preemptor.priority_class()
             || preemptor.key.run().is_none()
         {
             return None;
         }
         if self
-            .rooms
+            .preemption_reservations
             .get(&preemptor.key)
             .is_some_and(|reservation| reservation.borrowers.contains(key))
         {
@@ -168,7 +169,11 @@ impl State {
 
     /// Names the kind of work that is being preempted for a queued task, as the subject of a sentence.
     pub fn describe_victims(&self, key: &TaskKey) -> String {
-        let victims = self.rooms.get(key).into_iter().flat_map(|reservation| &reservation.victims);
+        let victims = self
+            .preemption_reservations
+            .get(key)
+            .into_iter()
+            .flat_map(|reservation| &reservation.victims);
         let grounds: BTreeSet<PreemptionGround> = victims
             .filter_map(|victim| {
                 self.preemption_ground(victim, self.tasks.get(&victim.task)?, self.tasks.get(key)?)
@@ -191,7 +196,9 @@ impl State {
     pub fn is_preemption_in_progress(&self, reservation: &PreemptionReservation) -> bool {
         let holds_resources = |victim: &AttemptKey| {
             let attempt = self.attempt(victim).map(|(_, attempt)| attempt);
-            attempt.is_some_and(|attempt| attempt.workers.iter().any(|worker| self.holds(worker)))
+            attempt.is_some_and(|attempt| {
+                attempt.workers.iter().any(|worker| self.holds_resources(worker))
+            })
         };
         reservation.victims.iter().any(holds_resources)
     }

@@ -20,7 +20,7 @@ impl State {
     }
 
     /// Returns the numbers of unfinished runs and unfinished tasks of `project`.
-    pub fn held_by(&self, project: &ProjectName) -> (u32, u32) {
+    pub fn unfinished_counts(&self, project: &ProjectName) -> (u32, u32) {
         let runs = self.live_runs.get(project).copied().unwrap_or(0);
         (runs, self.project_tasks.get(project).copied().unwrap_or(0))
     }
@@ -58,7 +58,7 @@ impl State {
     /// user with a role in it. A quota alone does not count, because the project name in it may be
     /// a typo.
     pub fn knows_project(&self, project: &ProjectName) -> bool {
-        let has_run = || self.numbers.keys().any(|(owner, _)| owner == project);
+        let has_run = || self.run_numbers.keys().any(|(owner, _)| owner == project);
         let has_secret = || self.secrets.keys().any(|(owner, _)| owner == project);
         let has_user =
             || self.users.values().any(|user| user.grants.projects.contains_key(project));
@@ -66,7 +66,7 @@ impl State {
     }
 
     /// Returns the projects that have unfinished runs or tasks. A project may appear twice.
-    pub fn holders(&self) -> impl Iterator<Item = &ProjectName> {
+    pub fn projects_with_unfinished_work(&self) -> impl Iterator<Item = &ProjectName> {
         self.live_runs.keys().chain(self.project_tasks.keys())
     }
 
@@ -92,7 +92,7 @@ impl State {
         self.emit(ctx, Some(&project), kind);
 
         // Clear the flag, so that reaching the new quota emits an event again.
-        self.full.remove_mut(&project);
+        self.at_storage_quota.remove_mut(&project);
         if quota == Quota::default() {
             self.quotas.remove_mut(&project);
         } else {
@@ -111,13 +111,13 @@ impl State {
         let RecordStorageUsage { project, stored } = command;
         let limit = self.quotas.get(&project).and_then(|quota| quota.stored);
         match limit.filter(|limit| stored >= *limit) {
-            Some(limit) if !self.full.contains(&project) => {
+            Some(limit) if !self.at_storage_quota.contains(&project) => {
                 self.emit(ctx, Some(&project), EventKind::QuotaFilled { stored, most: limit });
-                self.full.insert_mut(project);
+                self.at_storage_quota.insert_mut(project);
             }
             Some(_) => {}
             None => {
-                self.full.remove_mut(&project);
+                self.at_storage_quota.remove_mut(&project);
             }
         }
         CommandReply::Done
@@ -130,7 +130,7 @@ impl State {
         count: u32,
     ) -> Result<(), CommandError> {
         let Some(quota) = self.quotas.get(project) else { return Ok(()) };
-        let (runs, tasks) = self.held_by(project);
+        let (runs, tasks) = self.unfinished_counts(project);
 
         let problem = match *quota {
             Quota { runs: Some(limit), .. } if runs >= limit => {
@@ -151,7 +151,7 @@ impl State {
     ///
     /// # Errors
     /// Fails if the quota is used up. The message names admins to ask.
-    pub fn check_stored(
+    pub fn check_storage_quota(
         &self,
         project: &ProjectName,
         stored: ByteSize,
@@ -273,7 +273,7 @@ mod tests {
                 git: Default::default(),
                 no_cache: false,
                 priority: 0,
-                again: None,
+                resubmits: None,
                 policy: Default::default(),
                 pinned: BTreeMap::new(),
                 data_trigger: None,
@@ -308,7 +308,7 @@ mod tests {
         env.set(Some(2), None).expect("set");
         let first = env.submit("vision").expect("room");
         env.submit("vision").expect("room");
-        assert_eq!(env.state.held_by(&project("vision")), (2, 8));
+        assert_eq!(env.state.unfinished_counts(&project("vision")), (2, 8));
         let full = env.submit("vision").expect_err("full");
         for part in ["project vision has 2 live runs", "quota is 2", "an admin", "quota set vision"]
         {
@@ -320,7 +320,7 @@ mod tests {
         let full = env.submit("vision").expect_err("full");
         assert!(full.contains("8 open tasks, and 4 more"), "{full}");
         env.cancel("vision", &first);
-        assert_eq!(env.state.held_by(&project("vision")), (1, 4));
+        assert_eq!(env.state.unfinished_counts(&project("vision")), (1, 4));
         assert!(env.submit("vision").is_err(), "it would have eight");
         env.set(None, None).expect("set");
         env.submit("vision").expect("room");
@@ -357,9 +357,11 @@ mod tests {
         }
         env.state.version = 3;
         env.apply(Command::SetQuota(set)).expect("set");
-        env.state.check_stored(&own, half).expect("there is room");
-        env.state.check_stored(&project("speech"), ByteSize(u64::MAX)).expect("another's quota");
-        let full = env.state.check_stored(&own, ByteSize(1_200_000)).expect_err("full");
+        env.state.check_storage_quota(&own, half).expect("there is room");
+        env.state
+            .check_storage_quota(&project("speech"), ByteSize(u64::MAX))
+            .expect("another's quota");
+        let full = env.state.check_storage_quota(&own, ByteSize(1_200_000)).expect_err("full");
         let full = full.to_string();
         for part in ["project vision has 1.2 MB", "quota is 1 MB", "ask an admin", "quota set"] {
             assert!(full.contains(part), "`{part}` is missing in {full}");
@@ -399,8 +401,8 @@ mod tests {
         older.project_tasks = Default::default();
         env.state = decode("a state", &encode(&older)).expect("it can be read");
         env.cancel("vision", &run);
-        assert_eq!(env.state.held_by(&project("vision")), (0, 0));
+        assert_eq!(env.state.unfinished_counts(&project("vision")), (0, 0));
         env.submit("vision").expect("room");
-        assert_eq!(env.state.held_by(&project("vision")), (1, 4));
+        assert_eq!(env.state.unfinished_counts(&project("vision")), (1, 4));
     }
 }

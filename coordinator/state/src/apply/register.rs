@@ -226,7 +226,7 @@ impl State {
 fn content_read(task: &Task, input: &ResolvedInput) -> Option<Digest> {
     match input.source {
         ResolvedSource::Tree(root) => Some(root),
-        ResolvedSource::Mount { found: fingerprint, .. } => {
+        ResolvedSource::Mount { fingerprint, .. } => {
             if task.result.mounts_unsure.contains(&input.name) { None } else { fingerprint }
         }
         ResolvedSource::Image(_) | ResolvedSource::Git { .. } => None,

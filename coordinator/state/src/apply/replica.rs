@@ -16,11 +16,14 @@ impl State {
         let Parent::Revision { deployment, revision } = &task.key.parent else { return None };
         let revision = self.deployment(&task.key.project, deployment)?.revision(*revision)?;
 
-        let archivable =
-            task.attempts.iter().take_while(|attempt| self.is_past(task, attempt)).count();
+        let archivable = task
+            .attempts
+            .iter()
+            .take_while(|attempt| self.is_attempt_archivable(task, attempt))
+            .count();
         let has_ended = task.state.is_final() && !revision.state.wants_replicas();
         if has_ended && archivable == task.attempts.len() {
-            return Some(task.newest());
+            return Some(task.newest_attempt_number());
         }
 
         // Keep the newest attempt, because queries about a replica need it.
@@ -34,7 +37,7 @@ impl State {
     pub fn archived_attempts_digest(&self, task: &Task, to: u32) -> Digest {
         let archived_count =
             task.attempts.iter().take_while(|attempt| attempt.number <= to).count();
-        let mut bytes = encode(&(&task.key, &task.earlier, to));
+        let mut bytes = encode(&(&task.key, &task.archived_attempts, to));
         append_seal_progress(&mut bytes, &task.attempts[..archived_count]);
         Digest::of(&bytes)
     }
@@ -64,9 +67,9 @@ impl State {
     pub(super) fn remove_archived_replica(&mut self, replica: ArchivedReplica) {
         let ArchivedReplica { task: key, to, offset, .. } = replica;
         let Ok(task) = self.task_mut(&key) else { return };
-        if to < task.newest() || !task.state.is_final() {
+        if to < task.newest_attempt_number() || !task.state.is_final() {
             task.attempts.retain(|attempt| attempt.number > to);
-            task.earlier = Some(Box::new(ArchivedAttempts { attempts: to, offset }));
+            task.archived_attempts = Some(Box::new(ArchivedAttempts { attempts: to, offset }));
             return;
         }
 

@@ -37,17 +37,17 @@ impl State {
 
         let phase = worker.phase;
         let has_ended = attempt.outcome.is_some();
-        let may_start = attempt.go;
+        let may_start = attempt.may_start;
         let was_wedged = worker.wedged.is_some();
         let was_idle = worker.idle.is_some();
-        let records_wedged = self.notes_wedged();
+        let records_wedged = self.records_wedged_workers();
 
         match step {
             WorkerStep::Prepared { port } => {
                 self.advance_phase(key, phase, WorkerPhase::Prepared, port, has_ended)?
             }
             WorkerStep::Running { .. } if !may_start => {
-                let reason = match &attempt.after {
+                let reason = match &attempt.predecessor {
                     Some(predecessor) => format!("{predecessor} has not been released"),
                     None => "its gang is not prepared".to_owned(),
                 };
@@ -162,7 +162,7 @@ impl State {
             node.wedged.remove(key);
             if node.workers.remove(key) {
                 node.used.release_devices(key);
-                if !self.hand_over(&node_name, &key.attempt) {
+                if !self.pass_allocation_to_successor(&node_name, &key.attempt) {
                     let node = self.node_mut(&node_name)?;
                     node.used.cpu.0 -= resources.cpu.0;
                     node.used.memory.0 -= resources.memory.0;
@@ -170,7 +170,7 @@ impl State {
             }
         }
 
-        self.settle(&key.attempt);
+        self.mark_settled_if_done(&key.attempt);
         Ok(())
     }
 
@@ -190,12 +190,12 @@ impl State {
         // Require exactly `Prepared`: a worker that has already finished leaves the gang
         // incomplete.
         let is_prepared = |worker: &Worker| worker.phase == WorkerPhase::Prepared;
-        if !attempt.go
-            && attempt.after.is_none()
+        if !attempt.may_start
+            && attempt.predecessor.is_none()
             && attempt.stop.is_none()
             && attempt.workers.iter().all(is_prepared)
         {
-            attempt.go = true;
+            attempt.may_start = true;
         }
 
         let is_running = attempt.workers.iter().any(|worker| worker.phase == WorkerPhase::Running);
@@ -246,7 +246,7 @@ impl State {
 
     /// Removes the attempt from `unsettled` once it has ended, its workers are released and their
     /// logs are complete.
-    pub(super) fn settle(&mut self, key: &runyard_types::AttemptKey) {
+    pub(super) fn mark_settled_if_done(&mut self, key: &runyard_types::AttemptKey) {
         let is_settled = self.attempt(key).is_none_or(|(_, attempt)| {
             attempt.outcome.is_some()
                 && attempt.is_released()
@@ -255,7 +255,7 @@ impl State {
 
         if is_settled && self.unsettled.remove_mut(key) {
             let wall = self.clock.wall;
-            let elapsed = self.steady();
+            let elapsed = self.elapsed_if_recorded();
             let Ok(task) = self.task_mut(&key.task) else { return };
             if let Some(attempt) = task.attempt_mut(key.number) {
                 attempt.settled_at = Some(wall);

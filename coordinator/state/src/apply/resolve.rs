@@ -147,8 +147,8 @@ fn are_inputs_unchanged(old: &[ResolvedInput], new: &[ResolvedInput]) -> bool {
     let is_same = |(old, new): (&ResolvedInput, &ResolvedInput)| {
         let (mut old, mut new) = (old.clone(), new.clone());
         if let (
-            ResolvedSource::Mount { found: old_fingerprint, .. },
-            ResolvedSource::Mount { found: new_fingerprint, .. },
+            ResolvedSource::Mount { fingerprint: old_fingerprint, .. },
+            ResolvedSource::Mount { fingerprint: new_fingerprint, .. },
         ) = (&mut old.source, &mut new.source)
             && (old_fingerprint.is_none() || new_fingerprint.is_none())
         {
@@ -174,7 +174,7 @@ mod tests {
             source: ResolvedSource::Mount {
                 path: path.into(),
                 digest: false,
-                found: found.map(|text| Digest::of(text.as_bytes())),
+                fingerprint: found.map(|text| Digest::of(text.as_bytes())),
             },
             at: None,
             folder: None,

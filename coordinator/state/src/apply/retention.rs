@@ -30,7 +30,7 @@ impl State {
 
         self.retention.clock =
             Some(ExpiryClock { wall: self.clock.newest, elapsed: self.clock.elapsed });
-        if self.events.is_empty() && self.tokens.is_empty() && self.numbers.is_empty() {
+        if self.events.is_empty() && self.tokens.is_empty() && self.run_numbers.is_empty() {
             self.retention.defaults =
                 RetainedData::ALL.map(|data| (data, data.initial_period())).into();
         }

@@ -18,7 +18,8 @@ impl State {
         command: &RetryRun,
     ) -> Result<CommandReply, CommandError> {
         let RetryRun { project, run: name, stage, principal } = command;
-        let run = self.run(project, name).ok_or_else(|| self.missing(project, name))?.clone();
+        let run =
+            self.run(project, name).ok_or_else(|| self.missing_run_error(project, name))?.clone();
         if !run.state.is_final() {
             return Err(CommandError::precondition(format!(
                 "run {name} is {}; cancel it first, or wait for it to finish",
@@ -44,7 +45,7 @@ impl State {
                 && match (stage, &task.stage) {
                     (None, _) => true,
                     (Some(selected), Some(task_stage)) => {
-                        task_stage == selected || needs(&run.pipeline, task_stage, selected)
+                        task_stage == selected || depends_on(&run.pipeline, task_stage, selected)
                     }
                     (Some(_), None) => false,
                 }
@@ -91,7 +92,7 @@ impl State {
         self.check_may_retry(project, name, &run.policy)?;
         self.check_pins_remain(run)?;
         self.check_outputs_retained(run)?;
-        self.check_room(project, keys.len() as u32)?;
+        self.check_run_limits(project, keys.len() as u32)?;
 
         self.join_groups(run);
         self.update_unfinished_run_count(project, true);
@@ -140,7 +141,7 @@ impl State {
         ctx: &mut ApplyContext,
         key: &TaskKey,
     ) -> Result<(), CommandError> {
-        let emits_rerun_events = self.tells_reruns();
+        let emits_rerun_events = self.emits_rerun_events();
         let is_exclusive = self.lease_of(key).is_some();
         self.reset_sweep(key);
         self.forget_approval(key)?;
@@ -206,7 +207,7 @@ impl State {
 }
 
 /// Returns whether `stage` depends on `dependency`, directly or transitively.
-pub(super) fn needs(
+pub(super) fn depends_on(
     pipeline: &runyard_pipeline::Pipeline,
     stage: &runyard_types::StageName,
     dependency: &runyard_types::StageName,

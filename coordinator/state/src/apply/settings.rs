@@ -38,8 +38,13 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetSettings,
     ) -> Result<CommandReply, CommandError> {
-        let SetSettings { backups, oldest_agent, allows_two, expected_revision, principal } =
-            command;
+        let SetSettings {
+            backups,
+            oldest_agent,
+            allows_two_voters: allows_two,
+            expected_revision,
+            principal,
+        } = command;
         let revision = self.settings.revision;
         if expected_revision != revision {
             return Err(CommandError::conflict(format!(
@@ -49,7 +54,8 @@ impl State {
         }
         check_backup_schedule(&backups)?;
 
-        let settings = ClusterSettings { revision, backups, oldest_agent, allows_two };
+        let settings =
+            ClusterSettings { revision, backups, oldest_agent, allows_two_voters: allows_two };
         if settings == self.settings {
             return Ok(CommandReply::Done);
         }
@@ -78,12 +84,12 @@ impl State {
     ) -> CommandReply {
         match command {
             RecordBackup::Made(backup) => {
-                if self.backups.made.as_ref() == Some(&backup) {
+                if self.backups.last_completed.as_ref() == Some(&backup) {
                     return CommandReply::Done;
                 }
                 let event =
                     EventKind::BackupMade { file: backup.file.clone(), bytes: backup.bytes };
-                self.backups = BackupStatus { made: Some(backup), trouble: None };
+                self.backups = BackupStatus { last_completed: Some(backup), trouble: None };
                 self.emit(ctx, None, event);
             }
             RecordBackup::Failed { reason } => {
@@ -132,8 +138,13 @@ mod tests {
             let backups = BackupSchedule { every: every.map(DurationMs), keep };
             let principal = "ada".to_owned();
             let (oldest_agent, allows_two) = (None, false);
-            let command =
-                SetSettings { backups, oldest_agent, allows_two, expected_revision, principal };
+            let command = SetSettings {
+                backups,
+                oldest_agent,
+                allows_two_voters: allows_two,
+                expected_revision,
+                principal,
+            };
             self.apply(Command::SetSettings(command)).0
         }
     }
@@ -177,7 +188,11 @@ mod tests {
         assert_eq!(note(failed("full")).0, 1);
         assert_eq!(note(failed("full")).0, 0);
         let (events, known) = note(failed("read-only"));
-        assert_eq!((events, known.made.as_ref()), (1, Some(&made)), "the newest is known still");
+        assert_eq!(
+            (events, known.last_completed.as_ref()),
+            (1, Some(&made)),
+            "the newest is known still"
+        );
         let next = CompletedBackup { due: TimestampMs(8), ..made };
         assert_eq!(note(RecordBackup::Made(next)).1.trouble, None);
     }

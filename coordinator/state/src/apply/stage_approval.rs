@@ -71,7 +71,7 @@ impl State {
             return Err(CommandError::Invalid { what: message });
         }
         check_awaits_approval(
-            self.run(&project, &run).ok_or_else(|| self.missing(&project, &run))?,
+            self.run(&project, &run).ok_or_else(|| self.missing_run_error(&project, &run))?,
             &stage,
         )?;
 

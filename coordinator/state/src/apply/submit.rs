@@ -22,7 +22,7 @@ impl State {
         command: SubmitRun,
     ) -> Result<CommandReply, CommandError> {
         let IdempotencyKey { principal, key: uid, request } = command.idempotency.clone();
-        if let Some(record) = self.remembered.get(&(principal.clone(), uid)) {
+        if let Some(record) = self.submissions.get(&(principal.clone(), uid)) {
             if record.request != request {
                 return Err(CommandError::conflict(format!(
                     "idempotency key {uid} was already used for a different request, which created {}; use a \
@@ -37,7 +37,7 @@ impl State {
         }
 
         self.check_data_trigger_change(&command)?;
-        match &command.again {
+        match &command.resubmits {
             Some(archived) => {
                 self.check_may_retry(&command.project, archived, &command.policy)?;
             }
@@ -46,7 +46,7 @@ impl State {
         self.check_key_age(uid)?;
         let (count, points) = expand_pipeline(&command.pipeline, self.limits.open_tasks)?;
         let pinned = self.resolve_pins(&command.project, &command.pipeline, &command.pinned)?;
-        self.check_room(&command.project, count)?;
+        self.check_run_limits(&command.project, count)?;
 
         self.expire_idempotency_keys();
         let name = self.assign_run_name(&command.project, &command.pipeline);
@@ -65,7 +65,7 @@ impl State {
             self.create_tasks(&command.project, &name, &pipeline, points, command.priority);
 
         let mut policy = command.policy;
-        if self.has_release_policy() && command.again.is_none() {
+        if self.has_release_policy() && command.resubmits.is_none() {
             self.releases.submissions += 1;
             policy.submission = self.releases.submissions;
         }
@@ -91,7 +91,7 @@ impl State {
             retries: 0,
             retried_by: None,
             logs_expired_until: None,
-            again: command.again,
+            resubmits: command.resubmits,
             policy,
             pinned,
             registered: BTreeMap::new(),
@@ -100,7 +100,7 @@ impl State {
         };
 
         // Like any retry, that of an archived run only queues.
-        if run.again.is_none() {
+        if run.resubmits.is_none() {
             self.replace_runs(ctx, &run);
         }
         self.join_groups(&run);
@@ -122,8 +122,8 @@ impl State {
     /// Takes the pipeline's next run number.
     fn assign_run_name(&mut self, project: &ProjectName, pipeline: &Pipeline) -> RunName {
         let key = (project.clone(), pipeline.name.clone());
-        let number = self.numbers.get(&key).copied().unwrap_or(self.numbers_floor) + 1;
-        self.numbers.insert_mut(key, number);
+        let number = self.run_numbers.get(&key).copied().unwrap_or(self.run_numbers_floor) + 1;
+        self.run_numbers.insert_mut(key, number);
         RunName { pipeline: pipeline.name.clone(), number }
     }
 
@@ -131,8 +131,8 @@ impl State {
     fn remember_submission(&mut self, idempotency: &IdempotencyKey, run: &RunName) {
         let IdempotencyKey { principal, key, request } = idempotency.clone();
         let until = DurationMs(self.clock.elapsed.0.saturating_add(self.limits.idempotency.0));
-        self.forgotten_at.insert_mut((until, principal.clone(), key));
-        self.remembered
+        self.submission_expiries.insert_mut((until, principal.clone(), key));
+        self.submissions
             .insert_mut((principal, key), SubmissionRecord { request, run: run.clone(), until });
     }
 
@@ -166,7 +166,7 @@ impl State {
     /// Returns whether a submission from `principal` with this idempotency key was accepted and is
     /// still remembered. A retry then gets the original reply.
     pub fn has_accepted(&self, principal: &str, key: Uid) -> bool {
-        self.remembered.contains_key(&(principal.to_owned(), key))
+        self.submissions.contains_key(&(principal.to_owned(), key))
     }
 
     /// Checks the timestamp in an idempotency key. Keys are remembered for longer than they are
@@ -211,7 +211,11 @@ impl State {
 
     /// Checks that the limits and the project's quota allow submitting or retrying a run with
     /// `count` tasks.
-    pub(super) fn check_room(&self, project: &ProjectName, count: u32) -> Result<(), CommandError> {
+    pub(super) fn check_run_limits(
+        &self,
+        project: &ProjectName,
+        count: u32,
+    ) -> Result<(), CommandError> {
         let live = self.live_runs.get(project).copied().unwrap_or(0);
         if live >= self.limits.live_runs {
             return Err(CommandError::Exhausted {
@@ -249,29 +253,29 @@ impl State {
     /// Expires idempotency keys by the elapsed clock, so that a wall clock jump cannot expire any
     /// early. A key that would still be accepted as new is kept for longer.
     fn expire_idempotency_keys(&mut self) {
-        while let Some((until, principal, uid)) = self.forgotten_at.first().cloned() {
+        while let Some((until, principal, uid)) = self.submission_expiries.first().cloned() {
             if until > self.clock.elapsed {
                 return;
             }
 
-            self.forgotten_at.remove_mut(&(until, principal.clone(), uid));
+            self.submission_expiries.remove_mut(&(until, principal.clone(), uid));
             let key = (principal, uid);
             let key_time = uid.timestamp_ms();
             if planted(Bug::KeyForgotten) {
-                self.remembered.remove_mut(&key);
+                self.submissions.remove_mut(&key);
                 continue;
             }
             if key_time.saturating_add(self.limits.key_age.0) < self.clock.newest.0 {
-                self.remembered.remove_mut(&key);
+                self.submissions.remove_mut(&key);
                 self.keys_floor = self.keys_floor.max(TimestampMs(key_time));
                 continue;
             }
 
             let extension_ms = self.limits.key_age.0.max(1);
             let until = DurationMs(self.clock.elapsed.0.saturating_add(extension_ms));
-            if let Some(record) = self.remembered.get_mut(&key) {
+            if let Some(record) = self.submissions.get_mut(&key) {
                 record.until = until;
-                self.forgotten_at.insert_mut((until, key.0, key.1));
+                self.submission_expiries.insert_mut((until, key.0, key.1));
             }
         }
     }
@@ -350,7 +354,7 @@ pub(super) fn new_tasks<'a>(
         reason: String::new(),
         gate: None,
         revision: None,
-        earlier: None,
+        archived_attempts: None,
         sweep_role: (stage.tune.as_deref())
             .map(|tune| Box::new(SweepRole::Sweep(Box::new(Sweep::new(tune))))),
     })

@@ -49,7 +49,8 @@ impl State {
             }
             SweepStep::Fail { cause, reason } => {
                 self.cancel_trials(ctx, &key, |_| true, "the sweep has failed");
-                let state = TaskState::of(&Outcome::Ended { cause, reason: String::new() });
+                let state =
+                    TaskState::from_outcome(&Outcome::Ended { cause, reason: String::new() });
                 self.transition_task(ctx, &key, state, &reason);
             }
         }

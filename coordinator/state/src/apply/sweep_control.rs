@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use runyard_pipeline::{Tune, TuneMethod};
 use runyard_types::{DurationMs, Parent, TaskKey};
 
-use super::retry::needs;
+use super::retry::depends_on;
 use crate::command::{ExtendSweep, StopSweep};
 use crate::entity::{Run, Sweep, SweepStop, Task, TaskState};
 use crate::error::CommandError;
@@ -117,7 +117,7 @@ impl State {
 
         let mut keys = BTreeSet::from([key.clone()]);
         for later in
-            run.pipeline.stages.iter().filter(|later| needs(&run.pipeline, &later.name, stage))
+            run.pipeline.stages.iter().filter(|later| depends_on(&run.pipeline, &later.name, stage))
         {
             let tasks = || self.stage_tasks(&run.project, &run.name, &later.name);
             let never_began = |task: &Task| {

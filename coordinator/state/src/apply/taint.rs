@@ -14,7 +14,7 @@ use crate::state::{ApplyContext, CommandReply, State};
 const TAINTS_MAX: usize = 64;
 
 /// Returns the error for changing a label or taint that is fixed by the node's join token.
-pub(super) fn from_token(attribute: &str, node: &NodeName) -> CommandError {
+pub(super) fn fixed_by_token_error(attribute: &str, node: &NodeName) -> CommandError {
     CommandError::precondition(format!(
         "{attribute} of node {node} is fixed by its join token: remove the node from the cluster and rejoin it \
          with another token"
@@ -33,9 +33,9 @@ impl State {
             |taints: &BTreeSet<Taint>, key: &str| taints.iter().any(|taint| taint.key() == key);
         for key in &remove {
             if has_key(&node.binding.taints, key) {
-                return Err(from_token(&format!("taint {key}"), &name));
+                return Err(fixed_by_token_error(&format!("taint {key}"), &name));
             }
-            if has_key(&node.own_taints, key) {
+            if has_key(&node.agent_taints, key) {
                 return Err(CommandError::precondition(format!(
                     "taint {key} of node {name} is set by its agent: restart the agent without `--taint {key}`"
                 )));

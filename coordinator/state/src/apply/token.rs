@@ -56,7 +56,7 @@ impl State {
             used: false,
             used_by: None,
             revoked: false,
-            over_at: None,
+            invalidated_at: None,
             is_issued: false,
             role: None,
             project: None,
@@ -108,7 +108,7 @@ impl State {
         let now = self.purges_invalid_tokens().then_some(self.clock.newest);
         if let Some(token) = self.tokens.get_mut(id) {
             mark_invalid(token);
-            token.over_at = token.over_at.or(now);
+            token.invalidated_at = token.invalidated_at.or(now);
         }
     }
 
@@ -123,7 +123,7 @@ impl State {
         let is_valid = |token: &&Token| {
             token.kind == kind
                 && token.hash == *secret_hash
-                && token.why_over(self.clock.wall).is_none()
+                && token.invalid_reason(self.clock.wall).is_none()
         };
         self.tokens.get(id).filter(is_valid).map(drop).ok_or_else(|| CommandError::Denied {
             what: "the join token is unknown, used, revoked or expired; create a new one with `runyard token \
@@ -161,13 +161,13 @@ impl State {
         ctx: &mut ApplyContext,
         command: RaiseTokenAlarm,
     ) -> Result<CommandReply, CommandError> {
-        let RaiseTokenAlarm { id, secret_hash, asked: requested_name, address, times } = command;
+        let RaiseTokenAlarm { id, secret_hash, requested_name, address, times } = command;
         let token = self
             .tokens
             .get(&id)
             .filter(|token| token.kind != TokenKind::User && token.hash == secret_hash)
             .ok_or_else(|| CommandError::not_found("join token", &id))?;
-        let Some(reason) = token.why_over(self.clock.wall) else {
+        let Some(reason) = token.invalid_reason(self.clock.wall) else {
             return Err(CommandError::precondition(format!("join token `{id}` is still valid")));
         };
 

@@ -39,7 +39,7 @@ impl State {
         match from {
             TaskState::Queued => {
                 self.queued.remove_mut(key);
-                self.rooms.remove_mut(key);
+                self.preemption_reservations.remove_mut(key);
             }
             TaskState::Active => drop(self.active.remove_mut(key)),
             _ => {}
@@ -95,8 +95,8 @@ impl State {
         let wall = self.clock.wall;
         let Ok(entity) = self.run_mut(project, run) else { return };
         let Some(progress) = entity.stages.get_mut(stage) else { return };
-        *progress.slot(from, is_trial) -= 1;
-        *progress.slot(to, is_trial) += 1;
+        *progress.counter_mut(from, is_trial) -= 1;
+        *progress.counter_mut(to, is_trial) += 1;
         let waiting = progress.waiting;
         let is_stage_final = progress.is_final();
 

@@ -21,7 +21,7 @@ impl State {
         &self,
         command: &SubmitRun,
     ) -> Result<Option<RunName>, CommandError> {
-        let (Some(trigger), None) = (&command.policy.trigger, &command.again) else {
+        let (Some(trigger), None) = (&command.policy.trigger, &command.resubmits) else {
             return Ok(None);
         };
 
@@ -61,14 +61,15 @@ impl State {
             let existing = repository.pull_requests.get(&origin.number);
             // Retrying an archived run moves the check only if it still follows that run.
             let followed = existing.and_then(|pull| pull.checks.get(&trigger.file)?.run());
-            if run.again.is_none() || run.again.as_ref() == followed {
+            if run.resubmits.is_none() || run.resubmits.as_ref() == followed {
                 let mut pull = existing.cloned().unwrap_or_default();
-                pull.checks.extend(CommitCheck::of(run).map(|check| (check.file.clone(), check)));
+                pull.checks
+                    .extend(CommitCheck::for_run(run).map(|check| (check.file.clone(), check)));
                 repository.pull_requests.insert_mut(origin.number, pull);
             }
         }
 
-        let reason = match (&run.again, &trigger.event) {
+        let reason = match (&run.resubmits, &trigger.event) {
             (Some(archived), _) => format!("retry of {archived}"),
             (None, TriggerEvent::Push) => "push".to_owned(),
             (None, TriggerEvent::PullRequest(pull)) => format!("pull request #{}", pull.number),
@@ -140,7 +141,7 @@ impl State {
 
 impl CommitCheck {
     /// Returns a check that follows a triggered run, without an approval of its gates.
-    pub(super) fn of(run: &Run) -> Option<Self> {
+    pub(super) fn for_run(run: &Run) -> Option<Self> {
         let trigger = run.policy.trigger.as_ref()?;
         Some(Self {
             file: trigger.file.clone(),

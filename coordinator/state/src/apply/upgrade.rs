@@ -52,7 +52,7 @@ impl State {
                     && previous.nodes.get(&name) == Some(&NodeUpgrade::Done)
                     && node.version == upgrade.version
             });
-            let step = match upgrade.program(&node.platform) {
+            let step = match upgrade.binary_for(&node.platform) {
                 _ if is_up_to_date => NodeUpgrade::Done,
                 Some(_) => NodeUpgrade::Waiting,
                 None => NodeUpgrade::Left {
@@ -68,7 +68,7 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    pub(crate) fn steer_upgrade(
+    pub(crate) fn control_upgrade(
         &mut self,
         ctx: &mut ApplyContext,
         command: ControlUpgrade,
@@ -77,7 +77,7 @@ impl State {
         let wording = self.wording();
         let upgrade = self.upgrade_mut()?;
         let state = upgrade.state;
-        if state.is_over() {
+        if state.is_finished() {
             let message = format!("the upgrade to {} is {}", upgrade.version, state.as_str());
             return Err(CommandError::precondition(message));
         }
@@ -121,7 +121,7 @@ impl State {
         });
 
         let upgrade = self.upgrade_mut()?;
-        let upgrading = upgrade.moving().count();
+        let upgrading = upgrade.upgrading_nodes().count();
         let state = upgrade.state;
         let batch = upgrade.batch as usize;
         let node = upgrade
@@ -136,7 +136,7 @@ impl State {
                 NodeUpgrade::Asked(NodeUpgradeOrder {
                     number: ctx.index,
                     since: now,
-                    ill: unhealthy_devices,
+                    unhealthy_devices,
                 })
             }
             (NodeUpgrade::Waiting, UpgradeStep::Leave { reason }) => NodeUpgrade::Left { reason },
@@ -174,7 +174,7 @@ impl State {
 
         if let NodeUpgrade::Failed { reason } = next {
             let upgrade = self.upgrade_mut()?;
-            if !upgrade.state.is_over() {
+            if !upgrade.state.is_finished() {
                 upgrade.state = UpgradeState::Halted;
                 upgrade.reason = format!("node {name}: {reason}");
                 self.emit_upgrade_event(ctx, None);
@@ -194,7 +194,7 @@ impl State {
         let Some(upgrade) = self.upgrade.as_mut() else { return };
         let is_final =
             |node: &NodeUpgrade| matches!(node, NodeUpgrade::Done | NodeUpgrade::Left { .. });
-        if upgrade.state.is_over() || !upgrade.nodes.values().all(is_final) {
+        if upgrade.state.is_finished() || !upgrade.nodes.values().all(is_final) {
             return;
         }
 
@@ -221,7 +221,7 @@ impl State {
 
 /// Checks that `upgrade` is no longer in progress, so that a new one may replace it.
 fn check_upgrade_finished(upgrade: &Upgrade) -> Result<(), CommandError> {
-    if let Some((node, _)) = upgrade.moving().next() {
+    if let Some((node, _)) = upgrade.upgrading_nodes().next() {
         return Err(CommandError::conflict(format!(
             "node {node} is still upgrading to {}; wait for it to finish (see `runyard nodes upgrade status`)",
             upgrade.version

@@ -101,7 +101,7 @@ impl State {
         }
         // An attempt that still waited for another's allocation has used nothing.
         let Some((task, attempt)) =
-            self.attempt(key).filter(|(_, attempt)| attempt.after.is_none())
+            self.attempt(key).filter(|(_, attempt)| attempt.predecessor.is_none())
         else {
             return;
         };
@@ -120,13 +120,14 @@ impl State {
         self.active.iter().filter_map(|key| {
             let task = self.tasks.get(key)?;
             let attempt = task.attempts.last()?;
-            (attempt.outcome.is_none() && attempt.after.is_none()).then_some((&**task, attempt))
+            (attempt.outcome.is_none() && attempt.predecessor.is_none())
+                .then_some((&**task, attempt))
         })
     }
 
     /// Returns the decayed usage of an attempt that has held its allocation until `now`.
     fn decayed_usage_of(&self, task: &Task, attempt: &Attempt, now: DurationMs) -> DecayingUsage {
-        let ms = decayed_length_ms(attempt.had_room(self.clock, now));
+        let ms = decayed_length_ms(attempt.allocation_time(self.clock, now));
         let (gpu_ms, cpu_ms) = allocated_ms(task, attempt, ms);
         DecayingUsage { at: now, gpu_ms, cpu_ms }
     }
@@ -228,7 +229,7 @@ impl RunningPeriod {
             }
             let Some(busy) = device.busy_permille else { continue };
 
-            let sampled = device.time.0.saturating_sub(device.unread.0);
+            let sampled = device.time.0.saturating_sub(device.unsampled.0);
             let measured_ms = sampled.min(length).min(gpu_ms - totals.measured_ms);
             totals.measured_ms += measured_ms;
             totals.busy_ms += scale(measured_ms, u64::from(busy.min(1_000)), 1_000);

@@ -42,7 +42,7 @@ pub struct RaiseTokenAlarm {
     pub secret_hash: Digest,
     /// The node name that the client requested, or `None` for a coordinator.
     #[serde(rename = "asked")]
-    pub asked: Option<NodeName>,
+    pub requested_name: Option<NodeName>,
     /// The address that the request came from.
     pub address: String,
     /// The number of tries since the last alarm, including this one.
@@ -110,7 +110,7 @@ pub struct SetEncryptionKey {
     pub number: u64,
     /// The new key, encrypted with the previous key.
     #[serde(rename = "handed_on")]
-    pub handed_on: Ciphertext,
+    pub wrapped_key: Ciphertext,
     /// The state's CA bundle, if it has one, re-encrypted with the new key.
     pub authorities: Option<CaBundle>,
     pub principal: String,

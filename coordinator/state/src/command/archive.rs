@@ -15,7 +15,7 @@ pub struct ArchiveRuns {
     /// The value of [`State::archived_runs_digest`](crate::State::archived_runs_digest) when the runs were copied. It ensures
     /// that the archived copy matches what is removed.
     #[serde(rename = "copies")]
-    pub copies: Digest,
+    pub copied_digest: Digest,
     /// The project's events up to and including this number are in the archive.
     pub events_to: EventNumber,
     /// The start of the new part in the archive log. `to` is its end.
@@ -28,7 +28,7 @@ pub struct ArchiveRuns {
     /// The manifest that the new part was appended to. If set, the command is rejected unless it is
     /// still current.
     #[serde(rename = "behind", default, skip_serializing_if = "Option::is_none")]
-    pub behind: Option<Digest>,
+    pub base_manifest: Option<Digest>,
 }
 
 /// A replica whose oldest attempts are archived. If all of them are, the replica itself is removed

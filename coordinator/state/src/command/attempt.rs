@@ -18,7 +18,7 @@ pub struct Placement {
     /// For a prefetched placement, the attempt on the same node whose allocation this one will
     /// inherit. It takes no resources of its own.
     #[serde(rename = "after", default)]
-    pub after: Option<AttemptKey>,
+    pub predecessor: Option<AttemptKey>,
 }
 
 /// The node and devices for one worker.
@@ -94,7 +94,7 @@ pub struct StopAttempt {
     /// Whether to requeue the task without counting a try. Valid only while the attempt is
     /// prefetched and still waiting.
     #[serde(rename = "give_back", default)]
-    pub give_back: bool,
+    pub requeue: bool,
 }
 
 /// Records that no worker of an attempt makes progress.

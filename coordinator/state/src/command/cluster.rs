@@ -67,7 +67,7 @@ pub struct SetSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_agent: Option<ReleaseVersion>,
     #[serde(rename = "allows_two", default, skip_serializing_if = "std::ops::Not::not")]
-    pub allows_two: bool,
+    pub allows_two_voters: bool,
     /// The command is rejected if the settings are at a different revision.
     pub expected_revision: u64,
     pub principal: String,

@@ -118,7 +118,7 @@ pub struct ReportRevision {
     pub deployment: DeploymentName,
     pub revision: u32,
     #[serde(rename = "what")]
-    pub what: RevisionOutcome,
+    pub outcome: RevisionOutcome,
     pub requests: u64,
     pub errors: u64,
 }

@@ -52,7 +52,7 @@ pub struct NodeHello {
     /// Whether the agent supports prefetching, that is, holding a worker until its predecessor is
     /// gone.
     #[serde(rename = "chains", default)]
-    pub chains: bool,
+    pub supports_prefetch: bool,
     /// A health problem because of which the node should get no new work.
     #[serde(default)]
     pub trouble: Option<String>,
@@ -110,7 +110,7 @@ pub struct DrainNode {
     /// How long attempts that would lose work may keep running before they are evicted. `None`
     /// means no timeout.
     #[serde(rename = "patience")]
-    pub patience: Option<DurationMs>,
+    pub timeout: Option<DurationMs>,
     pub reason: String,
     pub principal: String,
 }
@@ -140,10 +140,10 @@ pub struct LabelNode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanMaintenance {
     #[serde(rename = "whom")]
-    pub whom: NodeSelector,
+    pub selector: NodeSelector,
     pub from: TimestampMs,
     #[serde(rename = "lasts")]
-    pub lasts: DurationMs,
+    pub duration: DurationMs,
     /// How long before the window draining starts. From then on nothing new is placed, and attempts
     /// that save checkpoints are evicted. All others are evicted when the window starts.
     pub lead: DurationMs,
@@ -176,7 +176,7 @@ pub struct SetUnreachableNodes {
     /// Why the node cannot join multi-node gangs, keyed by network as in `Node::gang_exclusions`. Empty if
     /// all probes succeeded.
     #[serde(rename = "apart")]
-    pub apart: BTreeMap<String, String>,
+    pub gang_exclusions: BTreeMap<String, String>,
 }
 
 /// Records the devices that an agent currently reports, with their health.

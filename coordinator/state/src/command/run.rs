@@ -36,7 +36,7 @@ pub struct SubmitRun {
     pub priority: i32,
     /// The archived run that this run resubmits, if any.
     #[serde(rename = "again", default, skip_serializing_if = "Option::is_none")]
-    pub again: Option<RunName>,
+    pub resubmits: Option<RunName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub policy: RunPolicy,
     /// The versions that the proposer chose for `dataset://` and `model://` inputs, by source.

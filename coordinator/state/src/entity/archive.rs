@@ -41,7 +41,7 @@ pub struct PipelineArchive {
     pub runs: Vec<(u64, u64)>,
     /// The number of verdicts of each gate in the archived runs.
     #[serde(rename = "judged")]
-    pub judged: BTreeMap<StageName, u32>,
+    pub verdict_counts: BTreeMap<StageName, u32>,
 }
 
 impl Archive {
@@ -51,10 +51,10 @@ impl Archive {
     }
 
     /// Returns the number of verdicts of `gate` in the archived runs of `pipeline`.
-    pub fn judged(&self, pipeline: &PipelineName, gate: &StageName) -> u32 {
+    pub fn verdict_count(&self, pipeline: &PipelineName, gate: &StageName) -> u32 {
         self.pipelines
             .get(pipeline)
-            .and_then(|archived| archived.judged.get(gate))
+            .and_then(|archived| archived.verdict_counts.get(gate))
             .copied()
             .unwrap_or(0)
     }

@@ -23,7 +23,7 @@ pub struct Attempt {
     /// Whether the workers may start the stage, because the whole gang is prepared or there is only
     /// one worker.
     #[serde(rename = "go")]
-    pub go: bool,
+    pub may_start: bool,
     /// Set once by `FinishAttempt`.
     pub outcome: Option<Outcome>,
     pub exit: Option<ExitReport>,
@@ -37,7 +37,7 @@ pub struct Attempt {
     /// For a prefetched attempt, the attempt on the same node whose allocation it waits for.
     /// Remains set if this attempt ends before inheriting it.
     #[serde(rename = "after", default)]
-    pub after: Option<AttemptKey>,
+    pub predecessor: Option<AttemptKey>,
     /// The time by which the outcome was known, all workers were released and all logs were
     /// complete.
     #[serde(default)]
@@ -52,7 +52,7 @@ pub struct Attempt {
     /// For an exclusive attempt on a lost node, whether its lease has expired. It has then stopped
     /// itself, although its node cannot confirm that.
     #[serde(rename = "lease_over", default, skip_serializing_if = "std::ops::Not::not")]
-    pub lease_over: bool,
+    pub is_lease_expired: bool,
     /// Device utilization, recorded when the attempt ends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub used: Vec<DeviceUse>,
@@ -84,8 +84,8 @@ impl Attempt {
 
     /// Returns whether the attempt is prefetched and still waiting for another attempt's
     /// allocation. It holds no resources and may not run.
-    pub fn is_behind(&self) -> bool {
-        self.after.is_some() && self.outcome.is_none() && !self.is_released()
+    pub fn is_prefetched(&self) -> bool {
+        self.predecessor.is_some() && self.outcome.is_none() && !self.is_released()
     }
 
     /// Returns whether all workers have released their devices, or are known to have lost them with
@@ -96,7 +96,7 @@ impl Attempt {
 
     /// Returns how long the attempt has held its allocation at elapsed time `now`. `clock` is the
     /// state's clock as of the last entry.
-    pub fn had_room(&self, clock: StateClock, now: DurationMs) -> DurationMs {
+    pub fn allocation_time(&self, clock: StateClock, now: DurationMs) -> DurationMs {
         let since_last_entry = now.0.saturating_sub(clock.elapsed.0);
         match self.placed {
             Some(placed) => DurationMs(now.0.saturating_sub(placed.0)),
@@ -106,7 +106,7 @@ impl Attempt {
 
     /// Returns the resources used until `now`, or until the attempt ended. CPU time and energy are
     /// known only after the end.
-    pub fn spent(&self, now: TimestampMs) -> ResourceUsage {
+    pub fn resource_usage(&self, now: TimestampMs) -> ResourceUsage {
         let end = self.ended_at.unwrap_or(now);
         let thousandths: u64 = self.workers.iter().map(Worker::gpu_thousandths).sum();
         let ran_ms = end.since(self.started_at.unwrap_or(end)).0;
@@ -145,7 +145,7 @@ pub struct DeviceUse {
     pub time: DurationMs,
     /// The part of `time` for which the device was not sampled.
     #[serde(rename = "unread", default)]
-    pub unread: DurationMs,
+    pub unsampled: DurationMs,
     /// The fraction of the time that the device was busy, in thousandths.
     pub busy_permille: Option<u16>,
     /// The busy percentage in each of several equal intervals, or `None` for an interval without
@@ -155,7 +155,7 @@ pub struct DeviceUse {
     pub energy_joules: Option<u64>,
     /// How long the device's clocks were throttled.
     #[serde(rename = "slowed")]
-    pub slowed: Option<DurationMs>,
+    pub throttled: Option<DurationMs>,
 }
 
 /// A request to stop an attempt. Agents receive it as tombstones.
@@ -168,7 +168,7 @@ pub struct StopRequest {
     /// Whether the task is requeued without counting this attempt, because it is not at fault (for
     /// example, it had not started yet). A stage that saves checkpoints may save one first.
     #[serde(rename = "given_back", default)]
-    pub given_back: bool,
+    pub is_requeued: bool,
     /// Whether the attempt is being preempted by a waiting task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub preempted: bool,

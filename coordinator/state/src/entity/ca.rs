@@ -12,13 +12,13 @@ pub struct CaBundle {
     pub revision: u64,
     /// The CA that issued the certificates that coordinators present.
     #[serde(rename = "shown")]
-    pub shown: StoredCa,
+    pub active: StoredCa,
     /// The CA that will replace `active`. It is already trusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<StoredCa>,
     /// The CA that preceded `active`. It is still trusted.
     #[serde(rename = "last", default, skip_serializing_if = "Option::is_none")]
-    pub last: Option<StoredCa>,
+    pub previous: Option<StoredCa>,
 }
 
 /// A CA whose private key is encrypted, so that the state alone is not enough to sign with it.

@@ -30,15 +30,16 @@ pub struct CheckpointProgress {
 impl CheckpointProgress {
     /// Returns whether the limit on partial checkpoints is reached and none of them is older than
     /// `saved_at`.
-    pub fn is_crowded(&self, saved_at: TimestampMs) -> bool {
-        let partial = || self.saved.iter().filter(|checkpoint| !checkpoint.whole);
+    pub fn is_too_old_for_partial_limit(&self, saved_at: TimestampMs) -> bool {
+        let partial = || self.saved.iter().filter(|checkpoint| !checkpoint.is_complete);
         let oldest = partial().map(|checkpoint| checkpoint.saved_at).min();
         partial().count() >= PARTIAL_MAX && oldest.is_some_and(|oldest| saved_at <= oldest)
     }
 
     /// Drops the oldest partial checkpoint if there are too many.
-    pub(crate) fn make_room(&mut self) {
-        let partial = || self.saved.iter().enumerate().filter(|(_, checkpoint)| !checkpoint.whole);
+    pub(crate) fn drop_excess_partial(&mut self) {
+        let partial =
+            || self.saved.iter().enumerate().filter(|(_, checkpoint)| !checkpoint.is_complete);
         let oldest =
             partial().min_by_key(|(_, checkpoint)| checkpoint.saved_at).map(|(index, _)| index);
         if let Some(index) = oldest
@@ -70,7 +71,7 @@ pub struct Checkpoint {
     pub parts: BTreeMap<u32, CheckpointPart>,
     /// Whether all parts have arrived, so that an attempt can resume from the checkpoint.
     #[serde(rename = "whole")]
-    pub whole: bool,
+    pub is_complete: bool,
 }
 
 /// One worker's part of a checkpoint.

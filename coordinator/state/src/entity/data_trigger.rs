@@ -18,6 +18,7 @@ use runyard_types::{
 use serde::{Deserialize, Serialize};
 
 use super::GitInfo;
+use super::TriggerKind;
 
 /// All data triggers. Empty before state version 4.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -55,9 +56,9 @@ impl WatchedData {
     /// Returns the value of `trigger.kind`.
     pub fn kind(&self) -> &'static str {
         match self {
-            Self::Dataset(_) => "dataset",
-            Self::Model(..) => "model",
-            Self::Alarm(_) => "alarm",
+            Self::Dataset(_) => TriggerKind::Dataset.name(),
+            Self::Model(..) => TriggerKind::Model.name(),
+            Self::Alarm(_) => TriggerKind::Alarm.name(),
         }
     }
 
@@ -101,7 +102,7 @@ pub struct TriggerDeclaration {
 
 impl TriggerDeclaration {
     /// Returns the pipeline's declaration, or `None` if it has no data trigger.
-    pub fn of(pipeline: &Pipeline) -> Option<Self> {
+    pub fn from_pipeline(pipeline: &Pipeline) -> Option<Self> {
         let datasets = pipeline.triggers.dataset.iter().cloned().map(WatchedData::Dataset);
         let models = pipeline.triggers.model.iter().filter_map(|model| match &model.at {
             ModelAt::Alias(alias) => Some(WatchedData::Model(model.name.clone(), alias.clone())),

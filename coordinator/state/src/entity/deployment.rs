@@ -31,11 +31,11 @@ pub struct Deployment {
     /// The revision that was stopped to free capacity for the current rollout. It is recreated if
     /// the rollout fails. `None` while any revision is serving.
     #[serde(rename = "made_room", default)]
-    pub made_room: Option<u32>,
+    pub stopped_for_capacity: Option<u32>,
     /// A revision that was rolled back while no other was running. It keeps serving until another
     /// one takes over.
     #[serde(rename = "leaving", default)]
-    pub leaving: Option<u32>,
+    pub rolling_back_from: Option<u32>,
     /// The keys that requests need, or `None` if the deployment is open. Removing the last key or
     /// the deployment does not open it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -59,8 +59,8 @@ impl Deployment {
             serving: None,
             latch: 0,
             removed: 0,
-            made_room: None,
-            leaving: None,
+            stopped_for_capacity: None,
+            rolling_back_from: None,
             keys: None,
             last_alarm_run: None,
             approval: None,
@@ -74,12 +74,12 @@ impl Deployment {
     }
 
     /// Returns the number of the newest revision, or 0 if there is none.
-    pub fn newest(&self) -> u32 {
+    pub fn newest_revision_number(&self) -> u32 {
         self.revisions.last().map_or(0, |newest| newest.number)
     }
 
     /// Returns all revisions except those of a removed deployment of the same name.
-    pub fn current(&self) -> &[Revision] {
+    pub fn current_revisions(&self) -> &[Revision] {
         let first_current =
             self.revisions.partition_point(|revision| revision.number <= self.removed);
         &self.revisions[first_current..]
@@ -88,19 +88,19 @@ impl Deployment {
     /// Returns whether the deployment has been removed and remains only to reserve its revision
     /// numbers.
     pub fn is_removed(&self) -> bool {
-        self.current().is_empty()
+        self.current_revisions().is_empty()
     }
 
     /// Returns the serving revision, or else the one that was stopped to free capacity and will
     /// serve again if the rollout fails.
-    pub(crate) fn standing(&self) -> Option<&Revision> {
-        self.revision(self.serving.or(self.made_room)?)
+    pub(crate) fn serving_or_displaced(&self) -> Option<&Revision> {
+        self.revision(self.serving.or(self.stopped_for_capacity)?)
     }
 
     /// Returns whether the deployment serves the model `root` and is not rolling back from it.
     pub(crate) fn serves(&self, root: Digest) -> bool {
-        self.leaving.is_none()
-            && self.standing().is_some_and(|revision| revision.spec.model_root == root)
+        self.rolling_back_from.is_none()
+            && self.serving_or_displaced().is_some_and(|revision| revision.spec.model_root == root)
     }
 
     pub(crate) fn revision_mut(&mut self, number: u32) -> Option<&mut Revision> {
@@ -120,7 +120,7 @@ impl Deployment {
     pub fn fallback(&self) -> Option<u32> {
         let serving = self.serving?;
         let has_canary =
-            self.rolling().is_some_and(|rolling| rolling.state == RevisionState::Canary);
+            self.rolling_revision().is_some_and(|rolling| rolling.state == RevisionState::Canary);
         if has_canary || serving <= self.latch {
             return Some(serving);
         }
@@ -147,7 +147,7 @@ impl Deployment {
     }
 
     /// Returns the revision that is being rolled out, if any.
-    pub fn rolling(&self) -> Option<&Revision> {
+    pub fn rolling_revision(&self) -> Option<&Revision> {
         self.revisions.iter().rev().find(|revision| revision.state.is_rolling())
     }
 }

@@ -12,7 +12,7 @@ use super::Node;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Maintenance {
     #[serde(rename = "whom")]
-    pub whom: NodeSelector,
+    pub selector: NodeSelector,
     pub from: TimestampMs,
     pub until: TimestampMs,
     /// How long before the window the nodes start draining.
@@ -23,11 +23,11 @@ pub struct Maintenance {
     /// The nodes that this window has drained, or `None` before draining starts. A node that an
     /// operator reopens is not drained again.
     #[serde(rename = "closed", default, skip_serializing_if = "Option::is_none")]
-    pub closed: Option<BTreeSet<NodeName>>,
+    pub drained: Option<BTreeSet<NodeName>>,
     /// The nodes in `drained` that another window found reopened. This window no longer controls
     /// them.
     #[serde(rename = "opened", default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub opened: BTreeSet<NodeName>,
+    pub reopened: BTreeSet<NodeName>,
     /// The interval between the starts of a recurring window, or `None` for a one-off window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub every: Option<DurationMs>,
@@ -44,7 +44,7 @@ pub enum NodeSelector {
 
 impl NodeSelector {
     /// Returns whether the selector matches `node`.
-    pub fn is(&self, node: &Node) -> bool {
+    pub fn matches(&self, node: &Node) -> bool {
         match self {
             Self::Node(name) => node.name == *name,
             Self::Label(key, value) => node.label(key) == Some(value),
@@ -69,17 +69,17 @@ impl Maintenance {
 
     /// Returns whether this window has drained `node`, even if it was reopened since.
     pub(crate) fn has_drained_node(&self, node: &NodeName) -> bool {
-        self.closed.as_ref().is_some_and(|closed| closed.contains(node))
+        self.drained.as_ref().is_some_and(|closed| closed.contains(node))
     }
 
     /// Returns whether this window has drained `node` and still controls it.
-    pub(crate) fn holds(&self, node: &NodeName) -> bool {
-        self.has_drained_node(node) && !self.opened.contains(node)
+    pub(crate) fn controls_node(&self, node: &NodeName) -> bool {
+        self.has_drained_node(node) && !self.reopened.contains(node)
     }
 
     /// Returns the first occurrence that has not ended at `wall`, or `None` if the window does not
     /// recur.
-    pub(crate) fn next(&self, wall: TimestampMs) -> Option<Self> {
+    pub(crate) fn next_occurrence(&self, wall: TimestampMs) -> Option<Self> {
         let interval = self.every.filter(|interval| *interval > DurationMs::ZERO)?;
         let ended_occurrences =
             wall.since(self.until).0 / interval.0 + u64::from(wall >= self.until);
@@ -90,14 +90,14 @@ impl Maintenance {
         Some(Self {
             from: shift(self.from),
             until: shift(self.until),
-            closed: None,
-            opened: BTreeSet::new(),
+            drained: None,
+            reopened: BTreeSet::new(),
             ..self.clone()
         })
     }
 
     /// Returns the drain reason to record on the window's nodes.
-    pub(crate) fn words(&self) -> String {
+    pub(crate) fn drain_reason(&self) -> String {
         match self.reason.as_str() {
             "" => "maintenance".to_owned(),
             reason => format!("maintenance: {reason}"),

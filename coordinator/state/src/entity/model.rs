@@ -178,7 +178,7 @@ impl Alias {
 
     /// Moves the alias in the log entry `index`. Earlier moves are discarded unless `keeps_moves`
     /// is set.
-    pub(crate) fn make(&mut self, alias_move: AliasMove, index: u64, keeps_moves: bool) {
+    pub(crate) fn record_move(&mut self, alias_move: AliasMove, index: u64, keeps_moves: bool) {
         self.version = alias_move.version;
         self.revision = index;
         if !keeps_moves {

@@ -36,7 +36,7 @@ impl ModelRollback {
     }
 
     /// Formats the time of the rollback in UTC, such as `2026-01-31 09:05Z`.
-    pub(crate) fn time(&self) -> String {
+    pub(crate) fn format_time(&self) -> String {
         let minutes = self.at.0 / 60_000;
 
         // Count from 0000-03-01 in eras of 400 years, so that a leap day ends its year.
@@ -73,7 +73,7 @@ mod tests {
                 cause: String::new(),
                 has_served_since: false,
             };
-            assert_eq!(rollback.time(), expected);
+            assert_eq!(rollback.format_time(), expected);
         }
     }
 }

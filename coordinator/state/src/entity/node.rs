@@ -31,7 +31,7 @@ pub struct Node {
     pub reason: String,
     /// The drain deadline on the elapsed clock, after which all remaining attempts are evicted.
     #[serde(rename = "empty_by", default, skip_serializing_if = "Option::is_none")]
-    pub empty_by: Option<DurationMs>,
+    pub drain_deadline: Option<DurationMs>,
     /// A health problem that the agent reports, such as a full disk. It blocks new work and clears
     /// automatically.
     #[serde(default)]
@@ -50,7 +50,7 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
     /// Labels set by operators. They override the agent's.
     #[serde(rename = "given_labels", default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub given_labels: BTreeMap<String, String>,
+    pub operator_labels: BTreeMap<String, String>,
     pub networks: Vec<String>,
     pub isolation: String,
     pub address: String,
@@ -63,7 +63,7 @@ pub struct Node {
     /// Why the node cannot join multi-node gangs, according to failed connectivity probes. Keyed by
     /// network if the node has a separate address on it, and otherwise by the empty string.
     #[serde(rename = "apart", default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub apart: BTreeMap<String, String>,
+    pub gang_exclusions: BTreeMap<String, String>,
     pub platform: String,
     pub mounts: Vec<String>,
     /// The container runtime, such as `podman 4.3.1`, or empty if there is none.
@@ -78,14 +78,14 @@ pub struct Node {
     pub taints: BTreeSet<Taint>,
     /// Taints set by the agent.
     #[serde(rename = "own_taints", default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub own_taints: BTreeSet<Taint>,
+    pub agent_taints: BTreeSet<Taint>,
     /// The attributes fixed by the node's join token.
     #[serde(default, skip_serializing_if = "JoinBinding::is_empty")]
     pub binding: JoinBinding,
     /// Whether the agent supports prefetching, that is, holding a worker until its predecessor is
     /// gone.
     #[serde(rename = "chains", default)]
-    pub chains: bool,
+    pub supports_prefetch: bool,
     /// The workers that hold resources on the node, and the prefetched workers that wait there.
     pub workers: BTreeSet<WorkerKey>,
     /// The workers that cannot be killed, each with the time when that was first reported. They
@@ -94,7 +94,7 @@ pub struct Node {
     pub wedged: BTreeMap<WorkerKey, TimestampMs>,
     /// The prefetch chains: maps each attempt to the one that waits for its allocation.
     #[serde(rename = "next", default)]
-    pub next: BTreeMap<AttemptKey, AttemptKey>,
+    pub prefetch_successors: BTreeMap<AttemptKey, AttemptKey>,
     pub used: AllocatedResources,
     /// Workers on the node that the state does not know, each with its stop request, if any. They
     /// run until an operator stops them.
@@ -119,12 +119,12 @@ impl Node {
     pub fn accepts_new_work(&self) -> bool {
         self.liveness == Liveness::Ready
             && self.eligibility == Eligibility::Open
-            && self.unwell().is_none()
+            && self.unavailable_reason().is_none()
     }
 
     /// Returns why the node gets no new work even if it is ready and open: an outdated agent or a
     /// health problem.
-    pub fn unwell(&self) -> Option<String> {
+    pub fn unavailable_reason(&self) -> Option<String> {
         self.unavailable_reason_in(Wording::Current)
     }
 
@@ -137,13 +137,13 @@ impl Node {
     /// Returns the effective value of a label. The join token takes precedence over operators, and
     /// operators over the agent.
     pub fn label(&self, key: &str) -> Option<&String> {
-        let operator_label = || self.given_labels.get(key);
+        let operator_label = || self.operator_labels.get(key);
         self.binding.labels.get(key).or_else(operator_label).or_else(|| self.labels.get(key))
     }
 
     /// Returns all effective labels.
     pub fn all_labels(&self) -> BTreeMap<String, String> {
-        let keys = self.labels.keys().chain(self.given_labels.keys());
+        let keys = self.labels.keys().chain(self.operator_labels.keys());
         keys.filter_map(|key| Some((key.clone(), self.label(key)?.clone()))).collect()
     }
 
@@ -164,12 +164,12 @@ impl Node {
     pub fn gang_unreachable_reason(&self, network: Option<&str>) -> Option<&String> {
         let addressed_network =
             network.filter(|network| self.reach.networks.contains_key(*network));
-        self.apart.get(addressed_network.unwrap_or_default())
+        self.gang_exclusions.get(addressed_network.unwrap_or_default())
     }
 
     /// Returns all taints, whether set by operators, the agent or the join token.
     pub fn all_taints(&self) -> BTreeSet<&Taint> {
-        self.taints.iter().chain(&self.own_taints).chain(&self.binding.taints).collect()
+        self.taints.iter().chain(&self.agent_taints).chain(&self.binding.taints).collect()
     }
 }
 
@@ -181,7 +181,7 @@ pub struct NodeReachability {
     /// The address that coordinators see, if the node is behind NAT. Only nodes with the same
     /// external address, or on one of its named networks, can reach it.
     #[serde(rename = "behind")]
-    pub behind: Option<String>,
+    pub nat_address: Option<String>,
 }
 
 impl NodeReachability {
@@ -259,14 +259,14 @@ pub struct NodeDevice {
     pub busy: Option<String>,
     /// A hardware warning that needs an operator's attention, although the device is still usable.
     #[serde(rename = "sign", default, skip_serializing_if = "Option::is_none")]
-    pub sign: Option<String>,
+    pub warning: Option<String>,
     #[serde(default, skip_serializing_if = "DeviceVersions::is_unknown")]
     pub versions: DeviceVersions,
 }
 
 impl NodeDevice {
     /// Returns why the device is withheld from scheduling even if no worker holds it.
-    pub fn withheld(&self) -> Option<String> {
+    pub fn withheld_reason(&self) -> Option<String> {
         let busy = || self.busy.as_ref().map(|user| format!("busy ({user})"));
         self.unhealthy.clone().or_else(busy)
     }

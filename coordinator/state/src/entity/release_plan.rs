@@ -57,7 +57,7 @@ impl Run {
     pub(crate) fn is_turned_off(&self, stage: &Stage) -> bool {
         let Some(Ok(condition)) = stage.condition.as_deref().map(Expr::parse) else { return false };
 
-        let env = RunEnv::of(self);
+        let env = RunEnv::for_run(self);
         if condition.references().all(|(reference, _)| env.get(reference).is_some()) {
             return condition.holds(&env).is_ok_and(|holds| !holds);
         }
@@ -99,7 +99,7 @@ impl Run {
         }
 
         // Without a submission number, a retry keeps its place by the number of the original run.
-        let original = if self.policy.submission == 0 { self.again.as_ref() } else { None };
+        let original = if self.policy.submission == 0 { self.resubmits.as_ref() } else { None };
         RunOrigin {
             run: original.unwrap_or(&self.name).clone(),
             submission: self.policy.submission,

@@ -135,17 +135,21 @@ impl ClusterRetention {
     }
 
     /// Returns the period that was set for `project` itself, if any.
-    pub fn own_period(&self, project: &ProjectName, data: RetainedData) -> Option<RetentionPeriod> {
+    pub fn project_period(
+        &self,
+        project: &ProjectName,
+        data: RetainedData,
+    ) -> Option<RetentionPeriod> {
         self.projects.get(project)?.periods.get(&data).copied()
     }
 
     /// Returns the period that applies to `project`.
     pub fn period(&self, project: &ProjectName, data: RetainedData) -> RetentionPeriod {
-        self.own_period(project, data).unwrap_or_else(|| self.default_period(data))
+        self.project_period(project, data).unwrap_or_else(|| self.default_period(data))
     }
 
     /// Returns how far `data` has expired, or `None` if no retention has ever applied to it.
-    pub fn mark(&self, project: &ProjectName, data: RetainedData) -> Option<ExpiryMark> {
+    pub fn expiry_mark(&self, project: &ProjectName, data: RetainedData) -> Option<ExpiryMark> {
         self.projects.get(project)?.expired.get(&data).copied()
     }
 
@@ -156,12 +160,12 @@ impl ClusterRetention {
         data: RetainedData,
         ended: TimestampMs,
     ) -> bool {
-        self.mark(project, data).is_some_and(|mark| ended < mark.before)
+        self.expiry_mark(project, data).is_some_and(|mark| ended < mark.before)
     }
 
     /// Explains why data is gone, as a clause that follows its subject: `expired under …`.
     pub fn describe_expiry(&self, project: &ProjectName, data: RetainedData) -> String {
-        let period = self.mark(project, data).map(|mark| RetentionPeriod::For(mark.period));
+        let period = self.expiry_mark(project, data).map(|mark| RetentionPeriod::For(mark.period));
         format!(
             "expired under the retention for {} of project {project} ({}; see `runyard storage \
              retention`)",

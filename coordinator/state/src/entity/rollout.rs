@@ -99,7 +99,7 @@ impl Revision {
     }
 
     /// Returns `false` for a replica that the autoscaler has removed.
-    pub fn wants(&self, replica: &Task) -> bool {
+    pub fn wants_replica(&self, replica: &Task) -> bool {
         replica.key.index.unwrap_or(0) < self.wanted_replicas()
     }
 
@@ -107,7 +107,8 @@ impl Revision {
     /// needs none.
     pub fn has_passed_check(&self, replica: &Task) -> bool {
         let ready_attempt = self.progress.ready_attempts.get(&replica.key.index.unwrap_or(0));
-        self.spec.options.ready_check.is_none() || ready_attempt == Some(&replica.newest())
+        self.spec.options.ready_check.is_none()
+            || ready_attempt == Some(&replica.newest_attempt_number())
     }
 }
 
@@ -117,7 +118,7 @@ impl Deployment {
         let weight =
             |canary: &Revision| canary.step().map_or(0, |step| u32::from(step.weight_permille));
         if revision.state == RevisionState::Serving {
-            1000_u32.saturating_sub(self.rolling().map_or(0, weight))
+            1000_u32.saturating_sub(self.rolling_revision().map_or(0, weight))
         } else {
             weight(revision)
         }
@@ -125,7 +126,7 @@ impl Deployment {
 
     /// Describes the rollout in progress, with the command that it waits for, if any.
     pub fn describe_rollout(&self) -> Option<String> {
-        let revision = self.rolling()?;
+        let revision = self.rolling_revision()?;
         let name = &self.name;
 
         let position =
@@ -154,18 +155,18 @@ impl Deployment {
     /// Returns whether the revision is an earlier one that was started again.
     pub fn is_restart(&self, revision: &Revision) -> bool {
         let mut earlier =
-            self.current().iter().filter(|candidate| candidate.number < revision.number);
+            self.current_revisions().iter().filter(|candidate| candidate.number < revision.number);
         revision.task.is_none()
             && earlier.any(|candidate| candidate.spec.for_restart() == revision.spec)
     }
 
     /// Returns the revisions whose replicas should be running.
-    pub fn live(&self) -> impl Iterator<Item = &Revision> {
-        self.current().iter().filter(|revision| revision.state.wants_replicas())
+    pub fn live_revisions(&self) -> impl Iterator<Item = &Revision> {
+        self.current_revisions().iter().filter(|revision| revision.state.wants_replicas())
     }
 
     /// Returns the host names that select the deployment.
     pub fn hosts(&self) -> BTreeSet<&String> {
-        self.live().flat_map(|revision| &revision.spec.options.traffic.hosts).collect()
+        self.live_revisions().flat_map(|revision| &revision.spec.options.traffic.hosts).collect()
     }
 }

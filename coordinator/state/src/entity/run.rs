@@ -67,7 +67,7 @@ pub struct Run {
     pub retried_by: Option<String>,
     /// The archived run that this run resubmits, if any.
     #[serde(rename = "again", default, skip_serializing_if = "Option::is_none")]
-    pub again: Option<RunName>,
+    pub resubmits: Option<RunName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub policy: RunPolicy,
     /// The versions of the `dataset://` and `model://` inputs, by source. See [`Run::pin_for`].
@@ -189,7 +189,7 @@ const DURATION_SAMPLES_MAX: usize = 4;
 
 impl StageProgress {
     /// Records how long an attempt with a result held its allocation.
-    pub(crate) fn took(&mut self, ms: u64) {
+    pub(crate) fn record_duration(&mut self, ms: u64) {
         self.took_ms.push_back(ms);
         while self.took_ms.len() > DURATION_SAMPLES_MAX {
             self.took_ms.pop_front();
@@ -201,7 +201,7 @@ impl StageProgress {
         !self.took_ms.is_empty() && self.took_ms.iter().all(|duration_ms| *duration_ms < ms)
     }
 
-    pub(crate) fn slot(&mut self, state: TaskState, is_trial: bool) -> &mut u32 {
+    pub(crate) fn counter_mut(&mut self, state: TaskState, is_trial: bool) -> &mut u32 {
         match state {
             _ if is_trial && state.is_final() => &mut self.ended_trials,
             TaskState::Waiting => &mut self.waiting,

@@ -6,6 +6,7 @@ use runyard_pipeline::expr::{Env, Reference, Status, Value};
 use runyard_pipeline::{ParamType, Pipeline};
 use runyard_types::Name;
 
+use super::TriggerKind;
 use super::{GitInfo, Run, RunPolicy};
 
 /// The names that have a value as soon as a run is submitted.
@@ -19,7 +20,7 @@ pub struct RunEnv<'a> {
 
 impl<'a> RunEnv<'a> {
     /// Returns the names of `run`.
-    pub fn of(run: &'a Run) -> Self {
+    pub fn for_run(run: &'a Run) -> Self {
         Self { pipeline: &run.pipeline, params: &run.params, git: &run.git, policy: &run.policy }
     }
 }
@@ -70,7 +71,7 @@ impl Env for RunEnv<'_> {
                     "kind" => {
                         let kind = trigger.map(|trigger| trigger.event.kind());
                         let kind = kind.or(firing.map(|firing| firing.data.kind()));
-                        Value::String(kind.unwrap_or("manual").into())
+                        Value::String(kind.unwrap_or(TriggerKind::Manual.name()).into())
                     }
                     "name" => Value::String(firing.map_or("", |firing| firing.data.name()).into()),
                     "version" => {

@@ -30,7 +30,7 @@ pub struct EncryptionKeyChain {
     /// Each rotated-in key, encrypted with its predecessor, oldest first. Never included in
     /// backups.
     #[serde(rename = "handed_on")]
-    pub handed_on: Vec<Ciphertext>,
+    pub wrapped_keys: Vec<Ciphertext>,
 }
 
 /// A value that the coordinators encrypted with a key that is not in the state.

@@ -17,7 +17,7 @@ pub struct ClusterSettings {
     /// Whether the cluster may have exactly two voters, although it then tolerates the loss of
     /// neither. Otherwise the second coordinator waits for a third.
     #[serde(rename = "allows_two", default, skip_serializing_if = "std::ops::Not::not")]
-    pub allows_two: bool,
+    pub allows_two_voters: bool,
 }
 
 /// How often the cluster backs up its state to the blob store, and how many backups it retains.
@@ -42,7 +42,7 @@ impl Default for BackupSchedule {
 pub struct BackupStatus {
     /// The most recent successful backup.
     #[serde(rename = "made")]
-    pub made: Option<CompletedBackup>,
+    pub last_completed: Option<CompletedBackup>,
     /// Why the following backup has failed so far, if it has.
     pub trouble: Option<String>,
 }

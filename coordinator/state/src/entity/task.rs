@@ -83,7 +83,7 @@ pub struct Task {
     /// Attempts that were archived before the task itself, which happens to replicas that restart
     /// often.
     #[serde(rename = "earlier", default, skip_serializing_if = "is_default")]
-    pub earlier: Option<Box<ArchivedAttempts>>,
+    pub archived_attempts: Option<Box<ArchivedAttempts>>,
     /// Set for the tasks of a stage with `tune:`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sweep_role: Option<Box<SweepRole>>,
@@ -101,8 +101,8 @@ pub struct ArchivedAttempts {
 
 impl Task {
     /// Returns the number of the newest attempt, or 0 if there has been none.
-    pub fn newest(&self) -> u32 {
-        let last_archived = self.earlier.as_ref().map_or(0, |archived| archived.attempts);
+    pub fn newest_attempt_number(&self) -> u32 {
+        let last_archived = self.archived_attempts.as_ref().map_or(0, |archived| archived.attempts);
         self.attempts.last().map_or(last_archived, |attempt| attempt.number)
     }
 
@@ -221,7 +221,7 @@ impl TaskState {
     }
 
     /// Returns the task state that corresponds to an attempt's outcome.
-    pub fn of(outcome: &Outcome) -> Self {
+    pub fn from_outcome(outcome: &Outcome) -> Self {
         match outcome {
             Outcome::Succeeded => Self::Succeeded,
             Outcome::Ended { cause: Cause::Failure, .. } => Self::Failed,

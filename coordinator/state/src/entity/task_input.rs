@@ -63,7 +63,7 @@ pub enum ResolvedSource {
         /// The fingerprint when the task was resolved, or `None` if it was unavailable or not
         /// needed.
         #[serde(rename = "found", default)]
-        found: Option<Digest>,
+        fingerprint: Option<Digest>,
     },
     /// The stage's container image, pinned to the digest that its tag had when the run resolved it.
     Image(ImageRef),
@@ -90,6 +90,6 @@ mod tests {
         let before = encode(&LegacySource::Mount { path: "/data".into(), digest: false });
         let now: ResolvedSource = decode("a source", &before).expect("it is read");
         let path = "/data".to_owned();
-        assert_eq!(now, ResolvedSource::Mount { path, digest: false, found: None });
+        assert_eq!(now, ResolvedSource::Mount { path, digest: false, fingerprint: None });
     }
 }

@@ -24,7 +24,7 @@ pub struct Token {
     pub revoked: bool,
     /// When the token was used or revoked. Not recorded before state version 3.
     #[serde(rename = "over_at", default, skip_serializing_if = "Option::is_none")]
-    pub over_at: Option<TimestampMs>,
+    pub invalidated_at: Option<TimestampMs>,
     /// Whether this user token was issued on request and may be purged after it ends. A token that
     /// came with a coordinator's data directory must stay, or it would be recreated from there.
     /// Tokens recorded by older versions are not purged, because their origin is unknown.
@@ -43,7 +43,7 @@ pub struct Token {
 
 impl Token {
     /// Returns why a join token is no longer valid, or `None` if it still is.
-    pub fn why_over(&self, now: TimestampMs) -> Option<&'static str> {
+    pub fn invalid_reason(&self, now: TimestampMs) -> Option<&'static str> {
         if self.used {
             Some("used")
         } else if self.revoked {
@@ -58,7 +58,7 @@ impl Token {
     /// Returns when the token became invalid, if it is invalid and the time is known.
     pub(crate) fn invalid_since(&self, now: TimestampMs) -> Option<TimestampMs> {
         let expired = self.expires_at.filter(|at| *at <= now);
-        self.over_at.into_iter().chain(expired).min()
+        self.invalidated_at.into_iter().chain(expired).min()
     }
 }
 

@@ -7,6 +7,7 @@ use runyard_pipeline::{IfRunning, ModelRef, Pipeline, SecretName};
 use runyard_types::{Digest, Name, StageName, TimestampMs, encode};
 use serde::{Deserialize, Serialize};
 
+use super::TriggerKind;
 use super::{DataFiring, Reproduction, promoted_alias};
 use crate::compact_types::is_default;
 
@@ -148,9 +149,9 @@ impl TriggerEvent {
     /// Returns the value of `trigger.kind`.
     pub fn kind(&self) -> &'static str {
         match self {
-            Self::Push => "push",
-            Self::PullRequest(_) => "pull_request",
-            Self::Schedule { .. } => "schedule",
+            Self::Push => TriggerKind::Push.name(),
+            Self::PullRequest(_) => TriggerKind::PullRequest.name(),
+            Self::Schedule { .. } => TriggerKind::Schedule.name(),
             Self::Data(firing) => firing.data.kind(),
         }
     }

@@ -61,7 +61,7 @@ impl UpgradeState {
     }
 
     /// Returns whether the upgrade is done or cancelled.
-    pub fn is_over(self) -> bool {
+    pub fn is_finished(self) -> bool {
         matches!(self, Self::Done | Self::Cancelled)
     }
 }
@@ -93,7 +93,7 @@ pub struct NodeUpgradeOrder {
     pub since: DurationMs,
     /// The number of devices that were unhealthy before the upgrade.
     #[serde(rename = "ill")]
-    pub ill: u32,
+    pub unhealthy_devices: u32,
 }
 
 impl NodeUpgrade {
@@ -129,7 +129,7 @@ impl NodeUpgrade {
 impl Upgrade {
     /// Returns the binary for a node's platform, matching only the operating system and
     /// architecture.
-    pub fn program(&self, platform: &str) -> Option<&AgentBinary> {
+    pub fn binary_for(&self, platform: &str) -> Option<&AgentBinary> {
         let matches_platform = |name: &String| {
             platform
                 .strip_prefix(name.as_str())
@@ -139,7 +139,7 @@ impl Upgrade {
     }
 
     /// Returns the nodes that are currently upgrading or settling.
-    pub fn moving(&self) -> impl Iterator<Item = (&NodeName, &NodeUpgradeOrder)> {
+    pub fn upgrading_nodes(&self) -> impl Iterator<Item = (&NodeName, &NodeUpgradeOrder)> {
         self.nodes.iter().filter_map(|(name, node)| Some((name, node.order()?)))
     }
 }

@@ -21,14 +21,14 @@ pub(crate) fn archive(env: &TestEnv, runs: &[&str]) -> ArchiveRuns {
     let runs: Vec<RunName> = runs.iter().map(|run| run.parse().expect("a run")).collect();
     ArchiveRuns {
         project: project(),
-        copies: env.state.archived_runs_digest(&project(), &runs),
+        copied_digest: env.state.archived_runs_digest(&project(), &runs),
         runs,
         events_to: env.state.events.last().map_or((0, 0), |(number, _)| *number),
         from,
         to: from + 100,
         manifest: Digest::of(&from.to_le_bytes()),
         replicas: Vec::new(),
-        behind: None,
+        base_manifest: None,
     }
 }
 
@@ -142,10 +142,10 @@ fn unsealed_metrics_delay_run_archival_for_ten_minutes() {
         env.close_logs(&format!("{run}/train.1"));
         env.close_logs(&format!("{run}/report.1"));
     }
-    assert!(env.state.may_leave(env.run("two-2")), "it wrote none");
-    assert!(!env.state.may_leave(env.run("two-1")));
+    assert!(env.state.is_run_archivable(env.run("two-2")), "it wrote none");
+    assert!(!env.state.is_run_archivable(env.run("two-1")));
     env.pass(10 * 60_000 + 1);
-    assert!(env.state.may_leave(env.run("two-1")));
+    assert!(env.state.is_run_archivable(env.run("two-1")));
 }
 
 #[test]
@@ -163,9 +163,9 @@ fn late_metrics_grace_period_starts_when_run_is_otherwise_settled() {
     env.pass(60 * 60_000);
     env.release("two-1/train.1");
     env.close_logs("two-1/train.1");
-    assert!(!env.state.may_leave(env.run("two-1")), "its metrics are on their way");
+    assert!(!env.state.is_run_archivable(env.run("two-1")), "its metrics are on their way");
     env.pass(10 * 60_000 + 1);
-    assert!(env.state.may_leave(env.run("two-1")));
+    assert!(env.state.is_run_archivable(env.run("two-1")));
 }
 
 /// Builds the record that archives a replica's attempts up to number `to`.
@@ -201,8 +201,11 @@ fn replicas_are_archived_with_their_revision_and_old_attempts_earlier() {
     let copied = part(&env, 2);
     env.ok(copied);
     let task = &env.state.tasks[&key];
-    assert_eq!((task.attempts.len(), task.newest()), (2, 4), "{task:?}");
-    assert_eq!(task.earlier.as_deref(), Some(&ArchivedAttempts { attempts: 2, offset: 7 }));
+    assert_eq!((task.attempts.len(), task.newest_attempt_number()), (2, 4), "{task:?}");
+    assert_eq!(
+        task.archived_attempts.as_deref(),
+        Some(&ArchivedAttempts { attempts: 2, offset: 7 })
+    );
     assert!(env.state.attempt(&attempt(&format!("{name}.2"))).is_none());
     assert_eq!(env.state.attempt(&attempt(&format!("{name}.4"))).expect("it lives").1.number, 4);
 
@@ -258,7 +261,7 @@ fn deleted_run_is_fully_removed_and_its_number_is_not_reused() {
     let (from, deleted) = (known.manifest.expect("a list"), known.deleted.expect("one is in it"));
     let to = Digest::of(b"anew");
     let rewritten = RewriteArchive { project: project(), from, to, deleted };
-    let late = ArchiveRuns { behind: Some(from), ..archive(&env, &["two-4"]) };
+    let late = ArchiveRuns { base_manifest: Some(from), ..archive(&env, &["two-4"]) };
     env.ok(Command::RewriteArchive(rewritten.clone()));
     assert!(
         env.refused(Command::RewriteArchive(rewritten))
@@ -279,13 +282,13 @@ fn run_changed_after_archive_copy_is_not_archived() {
     env.work("two-1/train", &["n1"], Outcome::Succeeded);
     env.cancel("two-1");
     env.close_logs("two-1/train.1");
-    assert!(env.state.may_leave(env.run("two-1")));
+    assert!(env.state.is_run_archivable(env.run("two-1")));
     // The run is retried and finishes again before the leader proposes the copy, so it looks
     // unchanged.
     let copied = archive(&env, &["two-1"]);
     env.retry("two-1", None);
     env.cancel("two-1");
-    assert!(env.state.may_leave(env.run("two-1")));
+    assert!(env.state.is_run_archivable(env.run("two-1")));
     let refused = env.refused(Command::ArchiveRuns(copied));
     assert!(refused.contains("after it was copied"), "{refused}");
     // Metrics arrive after archiving has stopped waiting for them.
@@ -328,7 +331,7 @@ fn models_gates_and_deployments_outlive_their_originating_run() {
     assert!(refused.contains("produced model digits@1"), "{refused}");
     let known = env.state.archives.get(&project()).expect("an archive");
     let (pipeline, gate) = ("digits".parse().expect("a name"), "gate".parse().expect("a name"));
-    assert_eq!(known.judged(&pipeline, &gate), 1, "the gate's next verdict counts it");
+    assert_eq!(known.verdict_count(&pipeline, &gate), 1, "the gate's next verdict counts it");
 
     // The next candidate is compared with the archived run's model.
     env.submit(DIGITS);

@@ -32,7 +32,7 @@ fn a16_superseded_attempt_cannot_change_state() {
         attempt: attempt("two-1/train.1"),
         cause: Cause::Cancelled,
         reason: "no".into(),
-        give_back: false,
+        requeue: false,
     };
     assert!(matches!(env.refusal(Command::StopAttempt(stop)), CommandError::Stale { .. }));
     let again = LoseAttempt { attempt: attempt("two-1/train.1"), reason: "again".into() };

@@ -25,7 +25,7 @@ fn f21_wall_clock_jump_does_not_shift_deadlines_or_reverse_timestamps() {
         env.pass(5_000);
         let had_room = |env: &TestEnv| {
             let clock = env.state.clock;
-            env.state.tasks[&task("two-1/train")].attempts[0].had_room(clock, clock.elapsed)
+            env.state.tasks[&task("two-1/train")].attempts[0].allocation_time(clock, clock.elapsed)
         };
         let room = had_room(&env);
         env.finish("two-1/train.1", error());

@@ -207,7 +207,7 @@ impl TestEnv {
             readers: BTreeMap::new(),
             no_cache: false,
             priority: 0,
-            again: None,
+            resubmits: None,
             policy: Default::default(),
             pinned: BTreeMap::new(),
             data_trigger: None,
@@ -329,7 +329,7 @@ impl TestEnv {
             .iter()
             .map(|name| WorkerPlacement { node: node(name), devices: free(name) })
             .collect();
-        self.try_placement(Placement { task: task(key), workers, after: None })
+        self.try_placement(Placement { task: task(key), workers, predecessor: None })
     }
 
     /// Places a prefetched attempt, without devices, behind `before` on the same node.
@@ -346,7 +346,7 @@ impl TestEnv {
         let (_, ahead) = self.state.attempt(&before).expect("an attempt");
         let node = ahead.workers[0].node.clone();
         let workers = vec![WorkerPlacement { node, devices: Vec::new() }];
-        self.try_placement(Placement { task: task(key), workers, after: Some(before) })
+        self.try_placement(Placement { task: task(key), workers, predecessor: Some(before) })
     }
 
     pub(crate) fn try_placement(
@@ -580,7 +580,7 @@ pub(crate) fn hello(name: &str, session: u64, devices: u32) -> NodeHello {
         simulated: true,
         unhealthy: None,
         busy: None,
-        sign: None,
+        warning: None,
         versions: Default::default(),
     };
     NodeHello {
@@ -603,7 +603,7 @@ pub(crate) fn hello(name: &str, session: u64, devices: u32) -> NodeHello {
         until: None,
         reach: Default::default(),
         taints: Default::default(),
-        chains: true,
+        supports_prefetch: true,
         trouble: None,
         workers: Vec::new(),
     }

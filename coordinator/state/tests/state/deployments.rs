@@ -77,7 +77,7 @@ pub(crate) fn report(revision: u32, what: RevisionOutcome) -> Command {
         project: project(),
         deployment: "digits".parse().expect("a name"),
         revision,
-        what,
+        outcome: what,
         requests: 100,
         errors: 20,
     })
@@ -597,7 +597,7 @@ fn removed_deployment_retains_only_its_revision_numbering() {
     assert!(env.deployment().is_removed());
     assert_eq!(env.refused(remove()), "deployment `digits` not found");
     env.ok(deploy(1, None));
-    let numbers: Vec<u32> = env.deployment().current().iter().map(|r| r.number).collect();
+    let numbers: Vec<u32> = env.deployment().current_revisions().iter().map(|r| r.number).collect();
     assert_eq!(numbers, [2], "gateways may have the first in their latches");
 }
 

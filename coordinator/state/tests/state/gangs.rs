@@ -19,7 +19,7 @@ fn placed() -> TestEnv {
 }
 
 fn go(env: &TestEnv) -> bool {
-    env.task("gang-1/train").attempts.last().expect("an attempt").go
+    env.task("gang-1/train").attempts.last().expect("an attempt").may_start
 }
 
 #[test]

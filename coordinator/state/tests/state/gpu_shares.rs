@@ -27,7 +27,7 @@ fn submitted() -> TestEnv {
 fn place(env: &mut TestEnv, stage: &str, device: usize) -> Result<AttemptKey, CommandError> {
     let uuid = env.state.nodes[&node("n1")].devices[device].uuid.clone();
     let workers = vec![WorkerPlacement { node: node("n1"), devices: vec![uuid] }];
-    env.try_placement(Placement { task: task(&format!("s-1/{stage}")), workers, after: None })
+    env.try_placement(Placement { task: task(&format!("s-1/{stage}")), workers, predecessor: None })
 }
 
 fn refusal(env: &mut TestEnv, stage: &str, device: usize) -> String {
@@ -68,7 +68,8 @@ fn device_time_and_cost_of_a_share_are_in_proportion() {
     place(&mut env, "quarter", 0).expect("it is free");
     env.run_worker("s-1/quarter.1:0");
     let attempt = &env.task("s-1/quarter").attempts[0];
-    let spent = attempt.spent(TimestampMs(attempt.started_at.expect("it runs").0 + 3_600_000));
+    let spent =
+        attempt.resource_usage(TimestampMs(attempt.started_at.expect("it runs").0 + 3_600_000));
     assert_eq!((spent.device_ms, spent.cost["EUR"]), (900_000, 500_000));
 }
 

@@ -99,16 +99,18 @@ fn check_tasks(before: &State, command: &Command, after: &State) {
 
 fn check_attempts(old: &Task, new: &Task) {
     let key = &old.key;
-    assert!(new.newest() >= old.newest(), "{key} lost an attempt");
+    assert!(new.newest_attempt_number() >= old.newest_attempt_number(), "{key} lost an attempt");
     for before in &old.attempts {
         let Some(after) = new.attempt(before.number) else {
-            let is_archived =
-                new.earlier.as_ref().is_some_and(|earlier| earlier.attempts >= before.number);
+            let is_archived = new
+                .archived_attempts
+                .as_ref()
+                .is_some_and(|earlier| earlier.attempts >= before.number);
             assert!(is_archived && before.is_released(), "{key} lost attempt {}", before.number);
             continue;
         };
         let name = format!("{key}.{}", before.number);
-        assert!(after.go || !before.go, "{name} was called back");
+        assert!(after.may_start || !before.may_start, "{name} was called back");
         assert!(before.outcome.is_none() || before.outcome == after.outcome, "{name} ended anew");
         assert!(
             before.ended_at.is_none() || before.ended_at == after.ended_at,
@@ -189,11 +191,11 @@ fn check_deployments(before: &State, command: &Command, after: &State) {
         let new = after.deployments.get(key).unwrap_or_else(|| panic!("{} is gone", key.1));
         assert!(new.latch >= old.latch, "the latch of {} opened", key.1);
         assert!(new.revisions.len() >= old.revisions.len(), "{} lost a revision", key.1);
-        if let Some(bad) = old.leaving {
+        if let Some(bad) = old.rolling_back_from {
             // Only a user may undo a rollback. Otherwise the revision must be rolled back or still
             // leaving, possibly under a new number.
             let is_left = new.revision(bad).is_some_and(|r| r.state == RevisionState::RolledBack);
-            let is_kept = new.leaving.is_some() || is_left || new.is_removed();
+            let is_kept = new.rolling_back_from.is_some() || is_left || new.is_removed();
             assert!(
                 is_kept || matches!(command, Command::Rollback(_)),
                 "that {}@{bad} was rolled back from is forgotten by {command:?}",

@@ -178,7 +178,7 @@ fn f27_lost_gang_survivors_are_released_before_next_attempt() {
         attempt: attempt("gang-1/train.1"),
         cause: Cause::Error,
         reason: "there is room for another".into(),
-        give_back: false,
+        requeue: false,
     }));
     assert_eq!((env.state_of("gang-1/train"), env.task("gang-1/train").errors), ("queued", 1));
     env.pass(10_000);

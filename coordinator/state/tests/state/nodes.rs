@@ -71,7 +71,7 @@ fn a18_token_alarm_requires_correct_secret_of_no_longer_valid_token() {
         Command::RaiseTokenAlarm(RaiseTokenAlarm {
             id: id.into(),
             secret_hash: Digest::of(secret.as_bytes()),
-            asked: asked.map(node),
+            requested_name: asked.map(node),
             address: "10.0.0.7".into(),
             times: 3,
         })
@@ -194,7 +194,7 @@ fn node_unreachability_is_tracked_per_network_and_emits_one_event() {
     let mut env = TestEnv::with_nodes(1, 1);
     let say = |apart: &[(&str, &str)]| {
         let apart = apart.iter().map(|(network, why)| ((*network).into(), (*why).into())).collect();
-        Command::SetApart(SetUnreachableNodes { node: node("n1"), apart })
+        Command::SetApart(SetUnreachableNodes { node: node("n1"), gang_exclusions: apart })
     };
     let old = env.refused(say(&[("", "n2 can't reach it")]));
     assert!(old.contains("cluster finalize"), "an older coordinator could not follow: {old}");
@@ -207,7 +207,7 @@ fn node_unreachability_is_tracked_per_network_and_emits_one_event() {
     assert_eq!(message(&env), "is excluded from gangs: n2 can't reach it");
 
     let networks = [("ib0".to_owned(), "10.0.0.1".to_owned())].into();
-    let reach = NodeReachability { networks, behind: None };
+    let reach = NodeReachability { networks, nat_address: None };
     env.ok(Command::NodeHello(Box::new(NodeHello { reach, ..hello("n1", 2, 1) })));
     let of = |env: &TestEnv, network| {
         env.state.nodes[&node("n1")].gang_unreachable_reason(network).cloned()
@@ -256,7 +256,7 @@ fn f37_warning_on_schedulable_device_emits_event_when_it_changes() {
     let say = |ill: Option<&str>, sign: Option<&str>| {
         let mut devices = hello("n1", 1, 1).devices;
         devices[0].unhealthy = ill.map(ToOwned::to_owned);
-        devices[0].sign = sign.map(ToOwned::to_owned);
+        devices[0].warning = sign.map(ToOwned::to_owned);
         Command::SetDevices(SetDevices { node: node("n1"), devices })
     };
     let mut told = |ill, sign| {

@@ -89,7 +89,7 @@ fn operator_labels_override_agent_labels_and_survive_agent_restart() {
     env.ok(told(3));
     assert_eq!(labels(&env), ["disk=ssd", "rack=a", "site=lab"]);
     let whom = NodeSelector::Label("disk".into(), "ssd".into());
-    assert!(whom.is(of(&env, "n1")), "all who mean nodes by their labels mean these");
+    assert!(whom.matches(of(&env, "n1")), "all who mean nodes by their labels mean these");
     env.ok(label(&[], &["disk", "site"]));
     assert_eq!(labels(&env), ["disk=hdd", "rack=a"], "the agent's own is back");
     assert!(env.refused(label(&[], &["rack"])).contains("without `--label rack=…`"));
@@ -146,9 +146,9 @@ fn device_cost_is_recorded_at_placement_time() {
 
 fn plan(whom: NodeSelector, ahead: u64, lasts: u64, lead: u64, env: &TestEnv) -> Command {
     Command::PlanMaintenance(PlanMaintenance {
-        whom,
+        selector: whom,
         from: TimestampMs(env.wall + ahead),
-        lasts: DurationMs(lasts),
+        duration: DurationMs(lasts),
         lead: DurationMs(lead),
         reason: "new fan".into(),
         principal: "ops".into(),
@@ -183,8 +183,9 @@ fn nodes_are_drained_before_their_maintenance_and_opened_after_it() {
         (Eligibility::Draining, "maintenance: new fan")
     );
     let whole = at.map(|from| (from, TimestampMs(from.0 + 30_000)));
-    assert_eq!(env.state.maintained(closed), whole, "it tells of it until it is over");
-    let left = closed.empty_by.expect("all leave at its beginning").0 - env.state.clock.elapsed.0;
+    assert_eq!(env.state.next_maintenance_window(closed), whole, "it tells of it until it is over");
+    let left =
+        closed.drain_deadline.expect("all leave at its beginning").0 - env.state.clock.elapsed.0;
     assert!((19_000..=20_000).contains(&left), "{left}");
     assert_eq!(of(&env, "n2").eligibility, Eligibility::Open);
     assert!(env.refused(Command::EndMaintenance(1)).contains("has not ended yet"));
@@ -206,11 +207,14 @@ fn manual_eligibility_change_overrides_maintenance() {
     }
     env.ok(Command::BeginMaintenance(1));
     env.ok(Command::BeginMaintenance(2));
-    assert!(env.state.maintained(of(&env, "n1")).is_some());
+    assert!(env.state.next_maintenance_window(of(&env, "n1")).is_some());
     env.ok(open("n1"));
-    assert_eq!(env.state.maintained(of(&env, "n1")), None);
+    assert_eq!(env.state.next_maintenance_window(of(&env, "n1")), None);
     let planned = env.state.maintenance.get(&1).cloned().expect("it is planned");
-    assert!(!env.state.is_due(&planned, TimestampMs(env.wall)), "it is not closed again");
+    assert!(
+        !env.state.is_maintenance_due(&planned, TimestampMs(env.wall)),
+        "it is not closed again"
+    );
     env.ok(Command::SetEligibility(SetEligibility {
         node: node("n2"),
         eligibility: Eligibility::Cordoned,
@@ -237,7 +241,7 @@ fn plan_n1(env: &mut TestEnv, ahead: u64, lasts: u64, lead: u64, words: &str) {
 /// Returns the eligibility of `n1`, its reason, and the seconds until its drain deadline.
 fn how(env: &TestEnv) -> (Eligibility, &str, Option<u64>) {
     let node = of(env, "n1");
-    let left = node.empty_by.map(|by| by.0.saturating_sub(env.state.clock.elapsed.0));
+    let left = node.drain_deadline.map(|by| by.0.saturating_sub(env.state.clock.elapsed.0));
     (node.eligibility, node.reason.as_str(), left.map(|ms| ms.div_ceil(1_000)))
 }
 
@@ -406,9 +410,9 @@ fn preemption_is_not_a_failure_and_reserves_node_for_preemptor() {
     env.ok(preempt("two-1/train", &["long-1/train.1"]));
     let (_, leaving) = env.state.attempt(&attempt("long-1/train.1")).expect("an attempt");
     let stop = leaving.stop.as_ref().expect("it was asked");
-    assert!(stop.given_back && stop.preempted);
+    assert!(stop.is_requeued && stop.preempted);
     assert_eq!(stop.reason, "preempted by two-1/train, which has a higher priority");
-    let room = env.state.rooms.get(&by).cloned().expect("it is made");
+    let room = env.state.preemption_reservations.get(&by).cloned().expect("it is made");
     assert!(room.nodes.contains(&node("n1")) && env.state.is_preemption_in_progress(&room));
     assert!(
         env.refused(preempt("two-1/train", &["long-1/train.1"])).contains("is already stopping")
@@ -419,7 +423,7 @@ fn preemption_is_not_a_failure_and_reserves_node_for_preemptor() {
     env.release("long-1/train.1");
     assert!(!env.state.is_preemption_in_progress(&room), "it can have the room now");
     env.place("two-1/train", &["n1"]);
-    assert!(env.state.rooms.is_empty());
+    assert!(env.state.preemption_reservations.is_empty());
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn short(number: usize) -> String {
 }
 
 fn behind(env: &TestEnv) -> usize {
-    env.state.nodes.values().map(|node| node.next.len()).sum()
+    env.state.nodes.values().map(|node| node.prefetch_successors.len()).sum()
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn prefetched_attempt_uses_no_capacity_until_it_inherits_predecessors() {
     let third = env.place_behind(&short(2), "many-1/short[1].1");
     assert_eq!((used(&env, "n1"), behind(&env)), (2_000, 2));
     assert_eq!(env.state_of(&short(1)), "running", "an attempt of it lives");
-    assert!(!env.state.attempt(&second).expect("placed").1.go);
+    assert!(!env.state.attempt(&second).expect("placed").1.may_start);
 
     let early = env.step("many-1/short[1].1:0", WorkerStep::Running { port: 0 });
     assert!(early.is_err_and(|refusal| refusal.to_string().contains("has not been released")));
@@ -61,9 +61,9 @@ fn prefetched_attempt_uses_no_capacity_until_it_inherits_predecessors() {
     env.work_goes_on("many-1/short[0].1");
     assert_eq!((used(&env, "n1"), behind(&env)), (2_000, 1), "the room goes on to the next");
     let (_, now) = env.state.attempt(&second).expect("placed");
-    assert!(now.go && now.after.is_none());
+    assert!(now.may_start && now.predecessor.is_none());
     assert_eq!(now.placed_at.0, env.wall, "it has its room from now on");
-    assert!(!env.state.attempt(&third).expect("placed").1.go);
+    assert!(!env.state.attempt(&third).expect("placed").1.may_start);
 
     for key in ["many-1/short[1].1", "many-1/short[2].1"] {
         env.step(&format!("{key}:0"), WorkerStep::Running { port: 0 }).expect("its turn");
@@ -84,14 +84,14 @@ fn releasing_prefetched_attempt_relinks_its_successor() {
     env.finish("many-1/short[1].1", failure());
     env.release("many-1/short[1].1");
     let last = env.state.attempt(&attempt("many-1/short[2].1")).expect("placed").1;
-    assert_eq!(last.after, Some(attempt("many-1/short[0].1")));
+    assert_eq!(last.predecessor, Some(attempt("many-1/short[0].1")));
     assert_eq!((used(&env, "n1"), behind(&env)), (2_000, 1));
     env.release("many-1/short[2].1");
     assert_eq!(env.state_of(&short(2)), "cancelled");
     assert_eq!((used(&env, "n1"), behind(&env)), (2_000, 0));
     env.release("many-1/short[0].1");
     assert_eq!(used(&env, "n1"), 0);
-    assert!(env.state.nodes[&node("n1")].next.is_empty());
+    assert!(env.state.nodes[&node("n1")].prefetch_successors.is_empty());
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn only_prefetched_attempts_can_be_requeued_and_use_no_retry() {
             attempt: attempt(key),
             cause: Cause::Error,
             reason: "the one before takes long".into(),
-            give_back: true,
+            requeue: true,
         })
     };
     assert!(
@@ -223,7 +223,7 @@ fn invalid_prefetch_placements_are_rejected() {
     let elsewhere = Placement {
         task: task(&short(1)),
         workers: vec![WorkerPlacement { node: node("n2"), devices: Vec::new() }],
-        after: Some(attempt(first)),
+        predecessor: Some(attempt(first)),
     };
     assert!(env.try_placement(elsewhere).expect_err("refused").to_string().contains("on n1"));
     for number in 1..=CHAIN_MAX {
@@ -256,7 +256,7 @@ fn f27_lost_attempt_is_not_replaced_by_prefetched_attempt() {
 #[test]
 fn prefetch_is_rejected_for_older_agent() {
     let mut env = begin();
-    let old = NodeHello { chains: false, ..hello("n1", 2, 2) };
+    let old = NodeHello { supports_prefetch: false, ..hello("n1", 2, 2) };
     env.ok(Command::NodeHello(Box::new(old)));
     env.place(&short(0), &["n1"]);
     let refused = env.try_place_behind(&short(1), "many-1/short[0].1").expect_err("refused");

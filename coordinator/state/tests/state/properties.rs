@@ -135,7 +135,7 @@ fn command(env: &mut TestEnv, (kind, a, b): Draw) -> Option<Command> {
             attempt: pick(&attempts, a)?,
             cause: pick(&[Cause::Error, Cause::Failure, Cause::Cancelled], b)?,
             reason: "stop".into(),
-            give_back: b.is_multiple_of(5),
+            requeue: b.is_multiple_of(5),
         }),
         27 => gate(env, a, b)?,
         28..=30 => deployment(env, kind, a, b)?,
@@ -153,9 +153,9 @@ fn maintenance(env: &TestEnv, a: u16, b: u16) -> Command {
         (Some(number), 1 | 2) => Command::BeginMaintenance(number),
         (Some(number), _) => Command::EndMaintenance(number),
         (None, _) => Command::PlanMaintenance(PlanMaintenance {
-            whom: NodeSelector::Node(node(&format!("n{}", a % 5 + 1))),
+            selector: NodeSelector::Node(node(&format!("n{}", a % 5 + 1))),
             from: TimestampMs(env.wall + u64::from(b % 3) * 1_000),
-            lasts: DurationMs(2_000),
+            duration: DurationMs(2_000),
             lead: DurationMs(u64::from(b % 2) * 1_000),
             reason: String::new(),
             principal: "ops".into(),
@@ -273,7 +273,7 @@ fn place(env: &TestEnv, key: &TaskKey, b: u16) -> Command {
             WorkerPlacement { devices: free.take(count).collect(), node: name }
         })
         .collect();
-    Command::Place(vec![Placement { task: key.clone(), workers, after }])
+    Command::Place(vec![Placement { task: key.clone(), workers, predecessor: after }])
 }
 
 /// Picks an attempt for a prefetched placement to wait behind, usually a valid one.
@@ -405,10 +405,12 @@ pub(crate) fn deployment(env: &TestEnv, kind: u8, a: u16, b: u16) -> Option<Comm
     let number = u32::from(a) % known.revisions.len() as u32 + 1;
     Some(match b % 10 {
         0 => advance(number, RevisionStep::Canary),
-        1 | 2 => advance(known.rolling().map_or(number, |r| r.number), RevisionStep::Serving),
-        3 => advance(known.rolling().map_or(number, |r| r.number), RevisionStep::Canary),
+        1 | 2 => {
+            advance(known.rolling_revision().map_or(number, |r| r.number), RevisionStep::Serving)
+        }
+        3 => advance(known.rolling_revision().map_or(number, |r| r.number), RevisionStep::Canary),
         4 => advance(number, RevisionStep::Retire),
-        8 => advance(known.rolling().map_or(number, |r| r.number), RevisionStep::MakeRoom),
+        8 => advance(known.rolling_revision().map_or(number, |r| r.number), RevisionStep::MakeRoom),
         5 => report(number, RevisionOutcome::Failed { reason: "not ready".into() }),
         6 => report(number, RevisionOutcome::RolledBack { reason: "errors".into(), affected: 1 }),
         7 => Command::Rollback(Rollback {
@@ -550,7 +552,7 @@ fn command_generator_covers_all_expected_cases() {
                 stop.reason.starts_with("given back") || stop.reason.starts_with("requeued")
             });
             *seen.entry("given back").or_default() += u32::from(given_back);
-            *seen.entry("waits behind").or_default() += u32::from(attempt.is_behind());
+            *seen.entry("waits behind").or_default() += u32::from(attempt.is_prefetched());
             let goes_on = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
             *seen.entry("goes on").or_default() += u32::from(goes_on);
         }

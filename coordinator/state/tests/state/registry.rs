@@ -92,7 +92,7 @@ fn declaring(env: &mut TestEnv, text: &str) -> SubmitRun {
     let submission = env.submission(text);
     let file =
         SubmittedFile { name: "runyard.yaml".into(), text: text.into(), params: BTreeMap::new() };
-    let declaration = TriggerDeclaration::of(&submission.pipeline);
+    let declaration = TriggerDeclaration::from_pipeline(&submission.pipeline);
     SubmitRun {
         data_trigger: declaration.map(|it| DataTriggerChange::Declare(it, file)),
         ..submission

@@ -115,7 +115,7 @@ fn a44_revision_numbers_are_not_reused_after_restore() {
     env.state.rebootstrap(None);
     env.ok(deploy(1, None));
     let numbers = |env: &TestEnv| -> Vec<u32> {
-        env.deployment().current().iter().map(|revision| revision.number).collect()
+        env.deployment().current_revisions().iter().map(|revision| revision.number).collect()
     };
     assert_eq!(numbers(&env), [1, 10_002]);
     env.ok(advance(10_002, RevisionStep::Serving));
@@ -130,7 +130,7 @@ fn a44_revision_numbers_are_not_reused_after_restore() {
     other.deployment = "other".parse().expect("a name");
     env.ok(Command::Deploy(other));
     let other = env.state.deployment(&project(), &"other".parse().expect("a name"));
-    assert_eq!(other.expect("it is there").newest(), 20_003);
+    assert_eq!(other.expect("it is there").newest_revision_number(), 20_003);
     env.restart();
 }
 

@@ -123,7 +123,7 @@ fn undone_rollback_restores_status_of_serving_version() {
     env.ok(back(None));
     assert_eq!(states(&env), ["retired", "serving", "failed"]);
     assert_eq!((status(&env, 1), status(&env, 2)), (Served, Served), "neither was bad");
-    assert_eq!((env.deployment().leaving, env.champion()), (None, Some(2)));
+    assert_eq!((env.deployment().rolling_back_from, env.champion()), (None, Some(2)));
     serve(&mut env);
     assert_eq!(states(&env), ["retired", "warm", "failed", "serving"]);
 }
@@ -138,7 +138,7 @@ fn undone_rollback_recreates_revision_it_stopped_for_capacity() {
     assert!(refused.contains("available target: revision 2"), "{refused}");
     env.ok(back(None));
     assert_eq!(states(&env), ["retired", "retired", "failed", "serving"]);
-    assert_eq!((env.deployment().leaving, env.champion()), (None, Some(2)));
+    assert_eq!((env.deployment().rolling_back_from, env.champion()), (None, Some(2)));
     assert_eq!((status(&env, 1), status(&env, 2)), (Served, Served));
 }
 
@@ -164,7 +164,7 @@ fn failed_rollback_that_freed_capacity_recreates_bad_revision_still_marked() {
     assert_eq!(states(&env), ["retired", "rolled_back", "failed", "serving"]);
     let now = env.deployment();
     assert_eq!(now.revisions[3].spec.model_version, 2, "there is nothing better");
-    assert_eq!((now.leaving, now.latch, env.champion()), (Some(4), 4, Some(1)));
+    assert_eq!((now.rolling_back_from, now.latch, env.champion()), (Some(4), 4, Some(1)));
     serve(&mut env);
     assert_eq!(states(&env)[3..], ["rolled_back", "serving"]);
 }
@@ -202,7 +202,11 @@ fn revision_that_cannot_start_never_replaces_the_one_stopped_for_it() {
         let expected = ["retired", "rolled_back", "failed", "failed", "serving"];
         assert_eq!(states(&env), expected, "{what}");
         let now = env.deployment();
-        assert_eq!((now.revisions[4].spec.model_version, now.leaving), (2, Some(5)), "{what}");
+        assert_eq!(
+            (now.revisions[4].spec.model_version, now.rolling_back_from),
+            (2, Some(5)),
+            "{what}"
+        );
     }
 }
 
@@ -216,7 +220,7 @@ fn cancelled_rollout_that_stopped_bad_revision_restores_last_good_one() {
     env.cancel("digits-3");
     assert_eq!(states(&env), ["retired", "rolled_back", "failed", "serving"]);
     let now = env.deployment();
-    assert_eq!((now.revisions[3].spec.model_version, now.leaving), (1, None));
+    assert_eq!((now.revisions[3].spec.model_version, now.rolling_back_from), (1, None));
     assert_eq!((env.champion(), status(&env, 1), status(&env, 2)), (Some(1), Served, RolledBack));
 }
 
@@ -271,7 +275,7 @@ fn failed_rollback_falls_back_to_warm_revision() {
     env.ok(back(Some(1)));
     env.ok(failed(4));
     assert_eq!(states(&env), ["retired", "serving", "rolled_back", "failed"]);
-    assert_eq!((env.champion(), env.deployment().leaving), (Some(2), None));
+    assert_eq!((env.champion(), env.deployment().rolling_back_from), (Some(2), None));
 }
 
 #[test]

@@ -204,7 +204,7 @@ fn rollback_to_a_revision_with_the_model_needs_a_reason() {
     unexplained.reason.clear();
     assert_refused(&mut env, Command::Rollback(unexplained), "--reason");
     env.ok(back(Some(2)));
-    assert_eq!(env.deployment().rolling().map(|it| it.spec.model_version), Some(2));
+    assert_eq!(env.deployment().rolling_revision().map(|it| it.spec.model_version), Some(2));
 }
 
 #[test]

@@ -155,7 +155,7 @@ fn upgrade_binary_matches_os_and_arch_regardless_of_python() {
         ("linux-aarch64", false),
         ("", false),
     ] {
-        assert_eq!(upgrade.program(platform).is_some(), has_one, "{platform}");
+        assert_eq!(upgrade.binary_for(platform).is_some(), has_one, "{platform}");
     }
 }
 

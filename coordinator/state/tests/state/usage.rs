@@ -111,7 +111,7 @@ fn long_attempt_is_spread_over_its_days_and_outlives_its_run() {
 
 fn sampled(busy_permille: Option<u16>) -> DeviceUse {
     let (time, unread) = (DurationMs(4 * HOUR), DurationMs(HOUR));
-    DeviceUse { time, unread, busy_permille, ..DeviceUse::default() }
+    DeviceUse { time, unsampled: unread, busy_permille, ..DeviceUse::default() }
 }
 
 #[test]

@@ -74,7 +74,7 @@ fn outdated_agent_event_depends_on_state_version() {
         let applied = env.apply(Command::SetSettings(SetSettings {
             backups: Default::default(),
             oldest_agent: Some(ReleaseVersion(0, 2, 0)),
-            allows_two: false,
+            allows_two_voters: false,
             expected_revision: 0,
             principal: "ada".into(),
         }));

@@ -10,7 +10,7 @@ use runyard_transport::task::blocking;
 use runyard_types::Digest;
 
 use super::ProjectTracking;
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
 use crate::snapshot::TrackingSnapshot;
 use crate::storage::{ProjectBlobs, TreePath};
@@ -32,7 +32,7 @@ pub enum ArtifactOwner {
 
 impl ArtifactOwner {
     /// Returns where `path` is in the project's tree, if the owner may be changed.
-    pub(super) fn writable(
+    pub(super) fn writable_path(
         &self,
         snapshot: &TrackingSnapshot,
         path: &RelPath,
@@ -100,7 +100,9 @@ impl ArtifactDownload {
             return Ok(None);
         }
 
-        let parts = blocking(move || self.blobs.read_run(&self.chunks[first_chunk..end])).await??;
+        let parts =
+            blocking(move || self.blobs.read_adjacent_chunks(&self.chunks[first_chunk..end]))
+                .await??;
         Ok(Some((parts.concat().into(), first_chunk + parts.len())))
     }
 }
@@ -137,7 +139,7 @@ impl ProjectTracking {
         owner: &ArtifactOwner,
         path: &str,
     ) -> Result<ArtifactDownload, TrackingError> {
-        let name = shown(path);
+        let name = escape_for_message(path);
         self.read_entry(owner, path, move |blobs, _, item| match item {
             Some(TreeItem::File(content)) => {
                 let chunks = ContentReader::new(content).into_chunk_ids(blobs)?;
@@ -174,7 +176,10 @@ impl ProjectTracking {
     ) -> Result<(), TrackingError> {
         let owner = owner.clone();
         let path = limits::parse_artifact_path(path)?;
-        self.amend(move |draft| draft.tree.remove(&[owner.writable(&draft.data, &path)?])).await
+        self.commit_without_quota(move |draft| {
+            draft.tree.remove(&[owner.writable_path(&draft.data, &path)?])
+        })
+        .await
     }
 
     /// Looks up `path`, and passes the root of its tree and its entry to `read` on a blocking thread.

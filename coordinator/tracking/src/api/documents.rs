@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::ProjectTracking;
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
 
 impl ProjectTracking {
@@ -18,7 +18,7 @@ impl ProjectTracking {
         let name = name.to_owned();
         let growth_check = self.admit_growth();
 
-        self.amend(move |draft| {
+        self.commit_without_quota(move |draft| {
             let old_document = draft.data.document(&name);
             let old_bytes =
                 old_document.as_ref().map_or(0, |old_document| old_document.to_string().len());
@@ -32,13 +32,13 @@ impl ProjectTracking {
                 {
                     return Err(TrackingError::Invalid(format!(
                         "the details of {} would exceed {} bytes; use fewer or shorter tags",
-                        shown(&name),
+                        escape_for_message(&name),
                         limits::DOCUMENT_BYTES_MAX
                     )));
                 }
                 if text.len() > old_bytes {
                     growth_check?;
-                    draft.data.check_has_room()?;
+                    draft.data.check_memory_limit()?;
                 }
             }
 

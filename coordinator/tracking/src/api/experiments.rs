@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::ProjectTracking;
 use crate::entity::{Experiment, LoggedModel, TrackedRun, now_ms};
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
 use crate::snapshot::TrackingSnapshot;
 
@@ -22,7 +22,7 @@ impl ProjectTracking {
         limits::check_optional("artifact location", &location, limits::LOCATION_CHARS_MAX)?;
 
         let name = name.to_owned();
-        self.add(move |draft| {
+        self.commit_growth(move |draft| {
             check_name_is_free(&draft.data, &name)?;
             let mut experiment = Experiment::new(draft.data.next_experiment_id(), name, now_ms());
             experiment.artifact_location = location.unwrap_or(experiment.artifact_location);
@@ -37,7 +37,7 @@ impl ProjectTracking {
         limits::check_experiment_name(name)?;
 
         let (id, name) = (id.to_owned(), name.to_owned());
-        self.amend(move |draft| {
+        self.commit_without_quota(move |draft| {
             let experiment = Experiment::clone(draft.data.active_experiment(&id)?);
             if experiment.name != name {
                 check_name_is_free(&draft.data, &name)?;
@@ -57,7 +57,7 @@ impl ProjectTracking {
         limits::check_experiment_tag(key, value)?;
 
         let (id, key, value) = (id.to_owned(), key.to_owned(), value.to_owned());
-        self.add(move |draft| {
+        self.commit_growth(move |draft| {
             let mut experiment = Experiment::clone(draft.data.active_experiment(&id)?);
             experiment.tags.insert(key, value);
             limits::check_experiment(&experiment)?;
@@ -69,10 +69,10 @@ impl ProjectTracking {
 
     pub async fn delete_experiment_tag(&self, id: &str, key: &str) -> Result<(), TrackingError> {
         let (id, key) = (id.to_owned(), key.to_owned());
-        self.amend(move |draft| {
+        self.commit_without_quota(move |draft| {
             let mut experiment = Experiment::clone(draft.data.active_experiment(&id)?);
             experiment.tags.remove(&key).ok_or_else(|| {
-                let key = shown(&key);
+                let key = escape_for_message(&key);
                 TrackingError::NotFound(format!(
                     "No tag with name: {key} in experiment with id {id}"
                 ))
@@ -91,13 +91,13 @@ impl ProjectTracking {
         }
 
         let id = id.to_owned();
-        self.amend(move |draft| set_deleted(&mut draft.data, &id, true)).await
+        self.commit_without_quota(move |draft| set_deleted(&mut draft.data, &id, true)).await
     }
 
     /// Restores a deleted experiment, with the runs and logged models that were deleted with it.
     pub async fn restore_experiment(&self, id: &str) -> Result<(), TrackingError> {
         let id = id.to_owned();
-        self.amend(move |draft| set_deleted(&mut draft.data, &id, false)).await
+        self.commit_without_quota(move |draft| set_deleted(&mut draft.data, &id, false)).await
     }
 }
 
@@ -108,7 +108,7 @@ fn check_name_is_free(data: &TrackingSnapshot, name: &str) -> Result<(), Trackin
     } else {
         ""
     };
-    let name = shown(name);
+    let name = escape_for_message(name);
     Err(TrackingError::AlreadyExists(format!("Experiment(name={name}) already exists.{remedy}")))
 }
 

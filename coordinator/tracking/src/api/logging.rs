@@ -8,7 +8,7 @@ use super::ProjectTracking;
 use super::runs::extend_run;
 use crate::commit::PointBuffer;
 use crate::entity::{LoggedMetric, MetricPoint};
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
 use crate::storage::{normalize_points, read_run_points};
 
@@ -61,9 +61,9 @@ impl ProjectTracking {
         let run_id = run_id.to_owned();
         self.cell
             .write(move |draft| {
-                let points = PointBuffer::checked(&draft.data, &run_id, &metrics)?;
+                let points = PointBuffer::try_from_metrics(&draft.data, &run_id, &metrics)?;
                 if !params.is_empty() || !tags.is_empty() {
-                    draft.data.check_has_room()?;
+                    draft.data.check_memory_limit()?;
                 }
 
                 extend_run(draft, &run_id, |run| {
@@ -131,8 +131,8 @@ pub(super) fn add_params(
             return Err(TrackingError::Invalid(format!(
                 "Changing param values is not allowed. Param with key='{key}' was already logged \
                  with value='{}' for {owner}. Attempted logging new value '{}'.",
-                shown(old_value),
-                shown(&value)
+                escape_for_message(old_value),
+                escape_for_message(&value)
             )));
         }
         logged_params.insert(key, value);

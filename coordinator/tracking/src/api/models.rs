@@ -7,7 +7,7 @@ use super::ProjectTracking;
 use super::logging::add_params;
 use crate::commit::CommitDraft;
 use crate::entity::{LoggedModel, LoggedModelStatus, now_ms};
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
 
 /// The arguments of [`ProjectTracking::create_model`].
@@ -37,7 +37,7 @@ impl ProjectTracking {
 
         let id = format!("m-{:032x}", rand::random::<u128>());
         let origin = self.origin.clone();
-        self.add(move |draft| {
+        self.commit_growth(move |draft| {
             let experiment = draft.data.active_experiment(&experiment_id)?;
             let at_ms = now_ms();
             let model = LoggedModel {
@@ -69,7 +69,7 @@ impl ProjectTracking {
         status: LoggedModelStatus,
     ) -> Result<Arc<LoggedModel>, TrackingError> {
         let id = id.to_owned();
-        self.amend(move |draft| {
+        self.commit_without_quota(move |draft| {
             let model = LoggedModel::clone(draft.data.active_model(&id)?);
             Ok(draft.data.put_model(LoggedModel { status, updated_ms: now_ms(), ..model }))
         })
@@ -84,7 +84,7 @@ impl ProjectTracking {
     ) -> Result<(), TrackingError> {
         params.iter().try_for_each(limits::check_model_entry)?;
         let id = id.to_owned();
-        self.add(move |draft| {
+        self.commit_growth(move |draft| {
             let owner = format!("model ID='{id}'");
             extend_model(draft, &id, |model| add_params(&mut model.params, params, &owner))
                 .map(drop)
@@ -99,7 +99,7 @@ impl ProjectTracking {
     ) -> Result<Arc<LoggedModel>, TrackingError> {
         tags.iter().try_for_each(limits::check_model_entry)?;
         let id = id.to_owned();
-        self.add(move |draft| {
+        self.commit_growth(move |draft| {
             extend_model(draft, &id, |model| {
                 model.tags.extend(tags);
                 Ok(())
@@ -110,11 +110,13 @@ impl ProjectTracking {
 
     pub async fn delete_model_tag(&self, id: &str, key: &str) -> Result<(), TrackingError> {
         let (id, key) = (id.to_owned(), key.to_owned());
-        self.amend(move |draft| {
+        self.commit_without_quota(move |draft| {
             let mut model = LoggedModel::clone(draft.data.active_model(&id)?);
             model.tags.remove(&key).ok_or_else(|| {
-                let message =
-                    format!("No tag with key '{}' found for model with ID '{id}'.", shown(&key));
+                let message = format!(
+                    "No tag with key '{}' found for model with ID '{id}'.",
+                    escape_for_message(&key)
+                );
                 TrackingError::NotFound(message)
             })?;
             draft.data.put_model(model);
@@ -126,7 +128,7 @@ impl ProjectTracking {
     /// Marks a logged model as deleted. [`Self::purge`] frees its data later.
     pub async fn delete_model(&self, id: &str) -> Result<(), TrackingError> {
         let id = id.to_owned();
-        self.amend(move |draft| {
+        self.commit_without_quota(move |draft| {
             let model = LoggedModel::clone(draft.data.model(&id)?);
             let updated_ms = now_ms();
             let deleted_ms = model.deleted_ms.or(Some(updated_ms));

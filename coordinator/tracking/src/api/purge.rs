@@ -78,7 +78,7 @@ impl ProjectTracking {
             return Ok(0);
         }
 
-        self.amend(move |draft| {
+        self.commit_without_quota(move |draft| {
             let purge_list = find_purgeable(&draft.data);
             draft.remove(&purge_list.runs, &purge_list.models)?;
             purge_list.experiments.iter().for_each(|id| draft.data.remove_experiment(id));

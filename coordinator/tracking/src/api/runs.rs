@@ -8,7 +8,7 @@ use crate::commit::CommitDraft;
 use crate::entity::{
     DatasetInput, ModelOutput, RUN_NAME_TAG, TrackedRun, TrackedRunStatus, now_ms,
 };
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
 
 /// The tag in which MLflow 2 lists a run's models.
@@ -48,8 +48,8 @@ impl ProjectTracking {
                 return Err(TrackingError::Invalid(format!(
                     "Both 'run_name' argument and 'mlflow.runName' tag are specified, but with \
                      different values (run_name='{}', mlflow.runName='{}').",
-                    shown(&name),
-                    shown(&tag)
+                    escape_for_message(&name),
+                    escape_for_message(&tag)
                 )));
             }
             (name, None) if !name.is_empty() => name,
@@ -59,7 +59,7 @@ impl ProjectTracking {
         tags.insert(RUN_NAME_TAG.to_owned(), name.clone());
 
         let NewRun { experiment_id, user, start_ms, .. } = new_run;
-        self.add(move |draft| {
+        self.commit_growth(move |draft| {
             let experiment = draft.data.active_experiment(&experiment_id)?;
             let run = TrackedRun {
                 experiment_id: experiment.id.clone(),
@@ -97,7 +97,7 @@ impl ProjectTracking {
 
         let id = id.to_owned();
         let attempt = self.origin.clone().map(|origin| origin.attempt);
-        self.amend(move |draft| {
+        self.commit_without_quota(move |draft| {
             let mut run = TrackedRun::clone(draft.data.active_run(&id)?);
             if let Some(status) = update.status {
                 if status != TrackedRunStatus::Running {
@@ -119,7 +119,7 @@ impl ProjectTracking {
     /// Marks a run as deleted. [`Self::purge`] frees its data later.
     pub async fn delete_run(&self, id: &str) -> Result<(), TrackingError> {
         let id = id.to_owned();
-        self.amend(move |draft| {
+        self.commit_without_quota(move |draft| {
             let run = TrackedRun::clone(draft.data.run(&id)?);
             let deleted_ms = run.deleted_ms.or_else(|| Some(now_ms()));
             draft.data.put_run(TrackedRun { deleted_ms, ..run });
@@ -131,7 +131,7 @@ impl ProjectTracking {
     /// Restores a deleted run. Its experiment must be active.
     pub async fn restore_run(&self, id: &str) -> Result<(), TrackingError> {
         let id = id.to_owned();
-        self.amend(move |draft| {
+        self.commit_without_quota(move |draft| {
             let run = TrackedRun::clone(draft.data.run(&id)?);
             draft.data.active_experiment(&run.experiment_id)?;
             draft.data.put_run(TrackedRun { deleted_ms: None, ..run });
@@ -142,10 +142,10 @@ impl ProjectTracking {
 
     pub async fn delete_run_tag(&self, id: &str, key: &str) -> Result<(), TrackingError> {
         let (id, key) = (id.to_owned(), key.to_owned());
-        self.amend(move |draft| {
+        self.commit_without_quota(move |draft| {
             let mut run = TrackedRun::clone(draft.data.active_run(&id)?);
             run.tags.remove(&key).ok_or_else(|| {
-                let key = shown(&key);
+                let key = escape_for_message(&key);
                 TrackingError::NotFound(format!("No tag with name: {key} in run with id {id}"))
             })?;
             draft.data.put_run(run);
@@ -166,7 +166,7 @@ impl ProjectTracking {
         model_ids.iter().try_for_each(|id| limits::check_id("model ID", id))?;
 
         let id = id.to_owned();
-        self.add(move |draft| {
+        self.commit_growth(move |draft| {
             extend_run(draft, &id, |run| {
                 for dataset in datasets {
                     let mut inputs = run.dataset_inputs.iter();
@@ -193,7 +193,7 @@ impl ProjectTracking {
         models.iter().try_for_each(|model| limits::check_id("model ID", &model.model_id))?;
 
         let id = id.to_owned();
-        self.add(move |draft| {
+        self.commit_growth(move |draft| {
             extend_run(draft, &id, |run| {
                 push_new(&mut run.model_outputs, models);
                 Ok(())
@@ -210,7 +210,7 @@ impl ProjectTracking {
         model: serde_json::Value,
     ) -> Result<(), TrackingError> {
         let id = id.to_owned();
-        self.add(move |draft| {
+        self.commit_growth(move |draft| {
             extend_run(draft, &id, |run| {
                 let history_json = run.tags.get(MODEL_HISTORY_TAG).map_or("[]", String::as_str);
                 let mut history: Vec<serde_json::Value> = serde_json::from_str(history_json)

@@ -103,16 +103,16 @@ impl ProjectTracking {
     }
 
     /// Commits a change that adds data.
-    pub(super) async fn add<T: Send + 'static>(
+    pub(super) async fn commit_growth<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut CommitDraft) -> Result<T, TrackingError> + Send + 'static,
     ) -> Result<T, TrackingError> {
         self.admit_growth()?;
-        self.cell.write(|draft| draft.data.check_has_room().and_then(|()| change(draft))).await
+        self.cell.write(|draft| draft.data.check_memory_limit().and_then(|()| change(draft))).await
     }
 
     /// Commits a change that ends or removes something, which the storage quota must not prevent.
-    pub(super) async fn amend<T: Send + 'static>(
+    pub(super) async fn commit_without_quota<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut CommitDraft) -> Result<T, TrackingError> + Send + 'static,
     ) -> Result<T, TrackingError> {

@@ -40,7 +40,7 @@ impl ProjectTracking {
             return Err(TrackingError::Invalid("the artifact's path has no file name".to_owned()));
         }
         self.admit_growth()?;
-        owner.writable(&self.snapshot().await?, &path)?;
+        owner.writable_path(&self.snapshot().await?, &path)?;
 
         Ok(ArtifactUpload {
             _permit: self.cell.upload_permit()?,
@@ -106,10 +106,10 @@ impl ArtifactUpload {
         }
 
         tracking
-            .amend(move |draft| {
+            .commit_without_quota(move |draft| {
                 draft.keep_until_committed(guard);
                 draft.tree.put_file(
-                    &owner.writable(&draft.data, &path)?,
+                    &owner.writable_path(&draft.data, &path)?,
                     &stored_chunks,
                     last_chunks,
                 )

@@ -22,7 +22,7 @@ pub(crate) struct PointBuffer {
 
 impl PointBuffer {
     /// Returns a buffer with `metrics`, if the run and the models in `data` can take them.
-    pub(crate) fn checked(
+    pub(crate) fn try_from_metrics(
         data: &TrackingSnapshot,
         run_id: &str,
         metrics: &[LoggedMetric],
@@ -47,8 +47,8 @@ impl PointBuffer {
         let keys = buffer.runs.values().flat_map(BTreeMap::keys);
         let new_names = keys.filter(|key| !run.metrics.contains_key(*key)).count();
         if new_names > 0 {
-            data.check_has_room()?;
-            limits::check_names("a run", "metric names", run.metrics.len() + new_names)?;
+            data.check_memory_limit()?;
+            limits::check_name_count("a run", "metric names", run.metrics.len() + new_names)?;
         }
 
         for (id, metrics) in &buffer.models {
@@ -58,8 +58,12 @@ impl PointBuffer {
                 .filter(|metric| ModelMetric::find(model_metrics, metric).is_err())
                 .count();
             if new_names > 0 {
-                data.check_has_room()?;
-                limits::check_names("a logged model", "metrics", model_metrics.len() + new_names)?;
+                data.check_memory_limit()?;
+                limits::check_name_count(
+                    "a logged model",
+                    "metrics",
+                    model_metrics.len() + new_names,
+                )?;
             }
         }
         Ok(buffer)

@@ -21,7 +21,7 @@ const READ_TRIES: usize = 3;
 pub(crate) struct ProjectCell {
     pub(crate) blobs: ProjectBlobs,
     pub(crate) host: Arc<dyn TrackingHost>,
-    pub(super) switch: Arc<BufferingSwitch>,
+    pub(super) buffering: Arc<BufferingSwitch>,
     upload_permits: Arc<Semaphore>,
     /// Exactly what the committed root holds. The lock serializes loads and commits.
     pub(super) committed: tokio::sync::Mutex<Option<TrackingSnapshot>>,
@@ -35,9 +35,9 @@ pub(super) struct CellState {
     /// The host's state index when `visible` was last checked for abandoned runs.
     pub(super) checked_index: Option<u64>,
     pub(super) has_uncommitted_ends: bool,
-    pub(super) pending: PointBuffer,
+    pub(super) pending_points: PointBuffer,
     /// The points of the commit in progress.
-    pub(super) flushing: Arc<PointBuffer>,
+    pub(super) flushing_points: Arc<PointBuffer>,
     pub(super) queue: Vec<QueuedWrite>,
     /// Whether the host's root may be ahead of `visible`, by a commit that is not acknowledged yet.
     pub(super) is_proposing: bool,
@@ -67,7 +67,7 @@ impl ProjectCell {
         Self {
             blobs,
             host,
-            switch,
+            buffering: switch,
             upload_permits,
             committed: None.into(),
             state: Mutex::default(),
@@ -100,14 +100,15 @@ impl ProjectCell {
         metrics: &[LoggedMetric],
     ) -> Result<bool, TrackingError> {
         self.with_current(|visible, state| {
-            let points = PointBuffer::checked(visible, run_id, metrics)?;
-            let buffered_count = state.pending.count + state.flushing.count + points.count;
-            if buffered_count > limits::BUFFERED_POINTS_MAX || !self.switch.is_on() {
+            let points = PointBuffer::try_from_metrics(visible, run_id, metrics)?;
+            let buffered_count =
+                state.pending_points.count + state.flushing_points.count + points.count;
+            if buffered_count > limits::BUFFERED_POINTS_MAX || !self.buffering.is_on() {
                 return Ok(false);
             }
 
             points.apply_to(visible);
-            state.pending.merge(points);
+            state.pending_points.merge(points);
             self.start_timer(state);
             Ok(true)
         })
@@ -128,7 +129,10 @@ impl ProjectCell {
         for _ in 0..READ_TRIES {
             let (data, buffered_points) = self
                 .with_current(|visible, state| {
-                    Ok((visible.clone(), [collect(&state.flushing), collect(&state.pending)]))
+                    Ok((
+                        visible.clone(),
+                        [collect(&state.flushing_points), collect(&state.pending_points)],
+                    ))
                 })
                 .await?;
 

@@ -21,7 +21,7 @@ impl ProjectCell {
     pub(crate) async fn flush(self: &Arc<Self>) {
         let (points, has_uncommitted_ends) = {
             let state = self.state();
-            (state.pending.count + state.flushing.count, state.has_uncommitted_ends)
+            (state.pending_points.count + state.flushing_points.count, state.has_uncommitted_ends)
         };
 
         if (points > 0 || has_uncommitted_ends)
@@ -69,14 +69,14 @@ impl ProjectCell {
         let base = self.load_if_outdated(committed).await?;
         let points = {
             let mut state = self.state();
-            state.flushing = Arc::new(std::mem::take(&mut state.pending));
-            Arc::clone(&state.flushing)
+            state.flushing_points = Arc::new(std::mem::take(&mut state.pending_points));
+            Arc::clone(&state.flushing_points)
         };
         let result = self.store_and_propose(base, points, changes).await;
 
         let mut state = self.state();
         state.is_proposing = false;
-        let points = std::mem::take(&mut state.flushing);
+        let points = std::mem::take(&mut state.flushing_points);
         match result {
             Ok(data) => {
                 self.publish(&mut state, data.clone());
@@ -87,8 +87,8 @@ impl ProjectCell {
             // again, and the points that were stored twice are read once.
             Err(error) => {
                 let newer_points =
-                    std::mem::replace(&mut state.pending, Arc::unwrap_or_clone(points));
-                state.pending.merge(newer_points);
+                    std::mem::replace(&mut state.pending_points, Arc::unwrap_or_clone(points));
+                state.pending_points.merge(newer_points);
                 Err(error)
             }
         }
@@ -140,7 +140,7 @@ impl ProjectCell {
 
     /// Makes committed data visible.
     fn publish(self: &Arc<Self>, state: &mut CellState, mut data: TrackingSnapshot) {
-        state.pending.apply_to(&mut data);
+        state.pending_points.apply_to(&mut data);
         state.checked_index = None;
         state.has_uncommitted_ends = false;
         if data.has_runs_in_attempts() {
@@ -155,14 +155,14 @@ impl ProjectCell {
 async fn flush_regularly(cell: Weak<ProjectCell>) {
     loop {
         tokio::time::sleep(FLUSH_INTERVAL).await;
-        let Some(cell) = cell.upgrade().filter(|cell| !cell.switch.is_closed()) else { return };
+        let Some(cell) = cell.upgrade().filter(|cell| !cell.buffering.is_closed()) else { return };
 
         // Bringing the snapshot up to date ends the runs whose attempts have ended.
         cell.if_current(|_, _| ());
         cell.flush().await;
 
         let mut state = cell.state();
-        state.has_timer = state.pending.count + state.flushing.count > 0
+        state.has_timer = state.pending_points.count + state.flushing_points.count > 0
             || state.visible.as_ref().is_some_and(TrackingSnapshot::has_runs_in_attempts);
         if !state.has_timer {
             return;

@@ -2,7 +2,7 @@
 
 use runyard_search::SearchPage;
 
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
 
 /// Which part of the results is wanted.
@@ -31,8 +31,10 @@ impl PageRequest {
         let offset = match self.token.as_str() {
             "" => 0,
             token => token.parse::<usize>().map_err(|_| {
-                let message =
-                    format!("Invalid page token '{}'; start the search again", shown(token));
+                let message = format!(
+                    "Invalid page token '{}'; start the search again",
+                    escape_for_message(token)
+                );
                 TrackingError::Invalid(message)
             })?,
         };

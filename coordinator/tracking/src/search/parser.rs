@@ -3,7 +3,7 @@
 use runyard_search::Comparator;
 
 use super::term::{FieldKind, FilterOperand, FilterOperator, FilterTerm, OrderTerm, SearchField};
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
 
 pub(super) fn parse_filter(text: &str) -> Result<Vec<FilterTerm>, TrackingError> {
@@ -49,7 +49,7 @@ fn kind_of(prefix: &str) -> Result<FieldKind, TrackingError> {
             return Err(TrackingError::Invalid(format!(
                 "Invalid entity type '{}'. Valid values are metrics, params, tags, attributes and \
                  datasets",
-                shown(prefix)
+                escape_for_message(prefix)
             )));
         }
     })

@@ -5,7 +5,7 @@ use runyard_search::{FieldValue, compare_keys};
 
 use super::parser::{parse_filter, parse_order};
 use super::term::{FieldKind, FilterOperand, FilterOperator, FilterTerm, OrderTerm, SearchField};
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
 
 const DATASET_KEYS: [&str; 3] = ["name", "digest", "context"];
@@ -30,7 +30,7 @@ impl SearchSchema {
             field.key = (*name).to_owned();
         }
 
-        let (key, name) = (field.key.as_str(), shown(&field.key));
+        let (key, name) = (field.key.as_str(), escape_for_message(&field.key));
         let message = match field.kind {
             FieldKind::Attribute if self.text_attributes.contains(&key) => return Ok(false),
             FieldKind::Attribute if self.number_attributes.contains(&key) => return Ok(true),
@@ -73,7 +73,7 @@ impl SearchSchema {
         };
         Err(TrackingError::Invalid(format!(
             "Invalid filter: '{}' {remedy}",
-            shown(&term.field.key)
+            escape_for_message(&term.field.key)
         )))
     }
 }
@@ -110,7 +110,8 @@ impl SearchQuery {
                 query.order.push(term);
                 continue;
             };
-            let message = format!("Invalid order_by clause '{}': {message}", shown(clause));
+            let message =
+                format!("Invalid order_by clause '{}': {message}", escape_for_message(clause));
             return Err(TrackingError::Invalid(message));
         }
         Ok(query)

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::TrackingSnapshot;
 use crate::entity::{Experiment, LoggedModel, TrackedRun};
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 use crate::storage::TreePath;
 
 impl TrackingSnapshot {
@@ -17,7 +17,10 @@ impl TrackingSnapshot {
     pub fn experiment(&self, id: &str) -> Result<&Arc<Experiment>, TrackingError> {
         let id = if id.is_empty() { Experiment::DEFAULT_ID } else { id };
         self.experiments.get(id).ok_or_else(|| {
-            TrackingError::NotFound(format!("No Experiment with id={} exists", shown(id)))
+            TrackingError::NotFound(format!(
+                "No Experiment with id={} exists",
+                escape_for_message(id)
+            ))
         })
     }
 
@@ -119,11 +122,11 @@ impl TrackingSnapshot {
 }
 
 fn run_not_found(id: &str) -> TrackingError {
-    TrackingError::NotFound(format!("Run with id={} not found", shown(id)))
+    TrackingError::NotFound(format!("Run with id={} not found", escape_for_message(id)))
 }
 
 fn model_not_found(id: &str) -> TrackingError {
-    TrackingError::NotFound(format!("Logged model with ID '{}' not found.", shown(id)))
+    TrackingError::NotFound(format!("Logged model with ID '{}' not found.", escape_for_message(id)))
 }
 
 fn not_active(entity_kind: &str, id: &str) -> TrackingError {

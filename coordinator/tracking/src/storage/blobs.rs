@@ -122,7 +122,7 @@ impl ProjectBlobs {
     }
 
     /// Reads the first of `ids`, and the following ones that are adjacent in the store.
-    pub(crate) fn read_run(&self, ids: &[Digest]) -> Result<Vec<Bytes>, TrackingError> {
+    pub(crate) fn read_adjacent_chunks(&self, ids: &[Digest]) -> Result<Vec<Bytes>, TrackingError> {
         Ok(self.store.read_run(&self.project, ids).into_iter().collect::<Result<Vec<_>, _>>()?)
     }
 

@@ -8,7 +8,7 @@ use runyard_blobs::{Chunk, ChunkRef};
 use runyard_types::Digest;
 
 use super::{ProjectBlobs, TreePath};
-use crate::error::{TrackingError, shown};
+use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
 
 type OpenDirectory = BTreeMap<String, EditedEntry>;
@@ -45,7 +45,7 @@ impl TreeEditor {
         parts: &[ChunkRef],
         mut new_chunks: Vec<Chunk>,
     ) -> Result<(), TrackingError> {
-        let content = ContentRef::of(parts, &mut new_chunks)?;
+        let content = ContentRef::from_parts(parts, &mut new_chunks)?;
         let (name, dir) = path.0.split_last().ok_or_else(|| path_conflict(""))?;
         let dir = self.open(dir)?.ok_or_else(|| path_conflict(name))?;
         match dir.get(name) {
@@ -178,6 +178,6 @@ fn path_conflict(name: &str) -> TrackingError {
     TrackingError::Invalid(format!(
         "cannot store artifact '{}': part of its path would be both a file and a directory; choose \
          another path",
-        shown(name)
+        escape_for_message(name)
     ))
 }

@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 
 use runyard_blobs::tree::{ContentReader, ContentRef};
 
-use super::{COMPRESSION_LEVEL, ProjectBlobs, compress_record, decompress_record, not_compressed};
+use super::{
+    COMPRESSION_LEVEL, ProjectBlobs, compress_record, compression_error, decompress_record,
+};
 use crate::entity::MetricPoint;
 use crate::error::TrackingError;
 
@@ -20,7 +22,8 @@ const POINT_BYTES: usize = 24;
 pub(crate) type PointsByMetric = BTreeMap<String, Vec<MetricPoint>>;
 
 pub(super) fn encode_points(points_by_metric: &PointsByMetric) -> Result<Vec<u8>, TrackingError> {
-    let mut compressor = zstd::bulk::Compressor::new(COMPRESSION_LEVEL).map_err(not_compressed)?;
+    let mut compressor =
+        zstd::bulk::Compressor::new(COMPRESSION_LEVEL).map_err(compression_error)?;
     let mut index = Vec::new();
     let mut blocks = Vec::new();
     for (key, points) in points_by_metric {
@@ -29,7 +32,7 @@ pub(super) fn encode_points(points_by_metric: &PointsByMetric) -> Result<Vec<u8>
         push_deltas(&mut columns, points.iter().map(|point| point.timestamp_ms));
         points.iter().for_each(|point| columns.extend_from_slice(&point.value.to_le_bytes()));
 
-        let block = compressor.compress(&columns).map_err(not_compressed)?;
+        let block = compressor.compress(&columns).map_err(compression_error)?;
         index.push((key, points.len(), block.len()));
         blocks.extend_from_slice(&block);
     }
@@ -60,7 +63,7 @@ pub(super) fn read_points(
     let index: Vec<(String, u32, u32)> =
         decompress_record(&reader.read(blobs, 4, index_length)?)?;
 
-    let mut decompressor = zstd::bulk::Decompressor::new().map_err(not_compressed)?;
+    let mut decompressor = zstd::bulk::Decompressor::new().map_err(compression_error)?;
     let mut offset = 4 + index_length;
     for (key, count, length) in index {
         if is_selected(&key) {

@@ -15,7 +15,7 @@ pub struct CacheUsage {
     /// Total size of all objects in bytes.
     pub bytes: u64,
     /// The part of `bytes` that is in use (pinned).
-    pub held_bytes: u64,
+    pub pinned_bytes: u64,
     /// Time of the most recent use of any object (UTC ms), or 0 if the cache is empty.
     pub used_ms: u64,
 }
@@ -166,7 +166,7 @@ impl BlobCacheState {
     ) -> (CacheUsage, Vec<Digest>) {
         let used_ms = self.objects.values().map(|object| object.used_ms).max().unwrap_or(0);
         let count = self.objects.len() as u64;
-        let usage = CacheUsage { count, bytes: self.bytes, held_bytes: self.pinned, used_ms };
+        let usage = CacheUsage { count, bytes: self.bytes, pinned_bytes: self.pinned, used_ms };
 
         let mut remaining_bytes = self.bytes;
         let old = self.idle.iter().take_while(|(used_ms, _)| *used_ms < used_before_ms);

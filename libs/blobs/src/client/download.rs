@@ -89,7 +89,7 @@ impl Downloader {
     pub async fn tree(&self, root: Digest) -> Result<Tree, TransferError> {
         let mut walk = TreeWalk::new(root, self.limits);
         loop {
-            let needed_ids = walk.needs();
+            let needed_ids = walk.needed_chunks();
             if needed_ids.is_empty() {
                 return Ok(walk.finish());
             }
@@ -196,7 +196,7 @@ impl Downloader {
                     return Err(TransferError::Corrupt { chunk: chunk.id, path: path.to_string() });
                 }
                 out.write_all(&data).map_err(|source| FileError::Io {
-                    what: "write",
+                    operation: "write",
                     path: dest.join(path.as_str()),
                     source,
                 })?;

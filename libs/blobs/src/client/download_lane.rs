@@ -264,7 +264,7 @@ impl<'a> DownloadSink<'a> {
         if let Some(file) = &mut self.dest_file {
             write_slices(file, &data).map_err(|source| {
                 let path = self.context.dest.path().join(self.job.destinations[0].0.as_str());
-                FileError::Io { what: "write", path, source }
+                FileError::Io { operation: "write", path, source }
             })?;
         }
 
@@ -322,9 +322,9 @@ impl<'a> DownloadSink<'a> {
         for (path, executable) in unwritten {
             let io_error = |source| {
                 let path = context.dest.path().join(path.as_str());
-                FileError::Io { what: "copy to", path, source }
+                FileError::Io { operation: "copy to", path, source }
             };
-            let mut original = context.dest.read(first_path)?;
+            let mut original = context.dest.open_file(first_path)?;
             let mut copy = context.dest.create_file(path, *executable)?;
             std::io::copy(&mut original, &mut copy).map_err(io_error)?;
         }

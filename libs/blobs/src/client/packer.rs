@@ -22,7 +22,7 @@ pub(super) fn pack(
     mut chunks: mpsc::Receiver<Vec<Chunk>>,
     out: &mpsc::Sender<UploadUnit>,
 ) -> Result<(), TransferError> {
-    let io_error = |source| TransferError::Io { what: "build a pack", source };
+    let io_error = |source| TransferError::Io { operation: "build a pack", source };
     let send = |unit| out.blocking_send(unit).map_err(|_| TransferError::Stopped);
 
     let mut builder = PackBuilder::new().map_err(io_error)?;

@@ -385,7 +385,7 @@ fn files_in_tree<'r>(
     let by_path: HashMap<_, _> =
         if listing.copies.is_empty() { HashMap::new() } else { files.clone().collect() };
     let copies = listing.copies.iter();
-    let copies = copies.filter_map(move |copy| Some((&copy.at, *by_path.get(&copy.target)?)));
+    let copies = copies.filter_map(move |copy| Some((&copy.path, *by_path.get(&copy.target)?)));
 
     let files = files.filter(move |(path, _)| !listing.copy_sources.contains(*path));
     files.chain(copies).map(move |(path, file)| Ok((listing.path_in_tree(path)?, file)))

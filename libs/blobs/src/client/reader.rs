@@ -94,13 +94,13 @@ impl ReadQueue {
         let scanned = &self.listing.files[index];
         let io_error = |source| {
             let path = root.path().join(scanned.path.as_str());
-            TransferError::File(FileError::Io { what: "read", path, source })
+            TransferError::File(FileError::Io { operation: "read", path, source })
         };
         let changed_error =
-            |change| FileError::Changed { path: scanned.path.to_string(), how: change }.into();
+            |change| FileError::Changed { path: scanned.path.to_string(), change }.into();
 
         let read_at = SystemTime::now();
-        let file = match root.read(&scanned.path) {
+        let file = match root.open_file(&scanned.path) {
             Err(FileError::Missing(..)) if self.rejects_changes => {
                 return Err(changed_error("removed"));
             }

@@ -212,7 +212,7 @@ impl RemoteStore {
             let text =
                 format!("blob size must be 1 to {CHUNK_BYTES_MAX} bytes, got {}", chunk.data.len());
             let source = Status::invalid_argument(text);
-            return Err(TransferError::Remote { what: "store a blob", source });
+            return Err(TransferError::Remote { operation: "store a blob", source });
         }
 
         let id = chunk.id;
@@ -221,7 +221,7 @@ impl RemoteStore {
             return Ok(id);
         }
 
-        let io_error = |source| TransferError::Io { what: "build a pack", source };
+        let io_error = |source| TransferError::Io { operation: "build a pack", source };
         let pack = blocking(move || {
             let mut builder = PackBuilder::new()?;
             builder.push(&chunk);
@@ -296,7 +296,7 @@ impl RemoteStore {
                 Err(status) => {
                     tries_fast_path = false;
                     let waited = self.retry.wait(&mut failures, status).await;
-                    waited.map_err(|source| TransferError::Remote { what: operation, source })?;
+                    waited.map_err(|source| TransferError::Remote { operation, source })?;
                 }
             }
 
@@ -404,7 +404,7 @@ impl RemoteStore {
                         failures = FailureCounts::default();
                     }
                     let waited = self.retry.wait(&mut failures, status).await;
-                    waited.map_err(|source| TransferError::Remote { what: operation, source })?;
+                    waited.map_err(|source| TransferError::Remote { operation, source })?;
                 }
             }
         }
@@ -462,7 +462,7 @@ impl RemoteStore {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => {
                     let waited = self.retry.wait(&mut failures, status).await;
-                    waited.map_err(|source| TransferError::Remote { what: operation, source })?;
+                    waited.map_err(|source| TransferError::Remote { operation, source })?;
                 }
             }
         }

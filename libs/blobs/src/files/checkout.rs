@@ -54,7 +54,7 @@ pub struct Checkout {
 #[derive(Debug, Default)]
 pub struct PendingDownloads<'c> {
     /// Files of which nothing is staged.
-    pub whole: Vec<&'c TreeFile>,
+    pub unstaged: Vec<&'c TreeFile>,
     /// Partly staged files, each with the number of chunks that it has.
     pub partial: Vec<(&'c TreeFile, usize)>,
 }
@@ -81,7 +81,7 @@ impl Checkout {
 
         fs_err::create_dir_all(dest).map_err(io_error("create", dest))?;
         let dest = RootDir::open(&dest.canonicalize().map_err(io_error("open", dest))?)?;
-        let lock = File::from(dest.dir(&RelPath::default())?);
+        let lock = File::from(dest.open_dir(&RelPath::default())?);
         // Other errors mean that the file system cannot lock a directory, as NFS cannot.
         if let Err(TryLockError::WouldBlock) = lock.try_lock() {
             return Err(FileError::Locked(dest.path().to_owned()));
@@ -110,12 +110,12 @@ impl Checkout {
     }
 
     /// Returns the files that the destination lacks or has with other content.
-    pub fn needed(&self) -> impl Iterator<Item = &TreeFile> {
+    pub fn needed_files(&self) -> impl Iterator<Item = &TreeFile> {
         self.difference.needed.iter().map(|index| &self.tree.files[*index])
     }
 
     /// Returns the destination's selected files that the tree lacks, sorted.
-    pub fn extra(&self) -> &[PathBuf] {
+    pub fn extra_files(&self) -> &[PathBuf] {
         &self.difference.extra
     }
 
@@ -130,21 +130,24 @@ impl Checkout {
         let staging = RootDir::create(&self.staging_path())?;
         for dir in &self.tree.dirs {
             // A download of another tree may have left a file there.
-            if is_resumed && staging.dir(dir).is_err() {
+            if is_resumed && staging.open_dir(dir).is_err() {
                 remove(&staging.path().join(dir.as_str()))?;
             }
             staging.create_dir(dir)?;
         }
         if !is_resumed {
-            return Ok(PendingDownloads { whole: self.needed().collect(), partial: Vec::new() });
+            return Ok(PendingDownloads {
+                unstaged: self.needed_files().collect(),
+                partial: Vec::new(),
+            });
         }
 
         let mut pending = PendingDownloads::default();
-        for file in self.needed() {
+        for file in self.needed_files() {
             let path = staging.path().join(file.path.as_str());
             let Some((chunks @ 1.., bytes)) = verified_prefix(&staging, file) else {
                 remove(&path)?;
-                pending.whole.push(file);
+                pending.unstaged.push(file);
                 continue;
             };
             staging.append(&file.path)?.set_len(bytes).map_err(io_error("truncate", &path))?;
@@ -175,13 +178,13 @@ impl Checkout {
 
         if difference.is_empty {
             // The staging directory is exactly the tree, so whole directories can be moved.
-            let paths = self.tree.dirs.iter().chain(self.needed().map(|file| &file.path));
+            let paths = self.tree.dirs.iter().chain(self.needed_files().map(|file| &file.path));
             let top_level: BTreeSet<_> =
                 paths.filter(|path| !path.as_str().contains('/')).collect();
             top_level.into_iter().try_for_each(|path| staging.move_entry(path, &self.dest))?;
         } else {
             self.tree.dirs.iter().try_for_each(|dir| self.dest.create_dir(dir))?;
-            self.needed().try_for_each(|file| staging.move_entry(&file.path, &self.dest))?;
+            self.needed_files().try_for_each(|file| staging.move_entry(&file.path, &self.dest))?;
         }
 
         for link in
@@ -205,5 +208,5 @@ fn remove(path: &Path) -> Result<(), FileError> {
 }
 
 fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> FileError {
-    move |source| FileError::Io { what: operation, path: path.to_owned(), source }
+    move |source| FileError::Io { operation, path: path.to_owned(), source }
 }

@@ -36,7 +36,7 @@ pub fn scan_checkout(dir: &Path, limits: ScanLimits) -> Result<FileListing, File
 fn scan(dir: &Path, limits: ScanLimits, all_tracked: bool) -> Result<FileListing, FileError> {
     let mut listing = FileListing::new(RootDir::open(dir)?);
     let list_error =
-        |path: &Path, source| FileError::Io { what: "list", path: path.into(), source };
+        |path: &Path, source| FileError::Io { operation: "list", path: path.into(), source };
     let root = dir.canonicalize().map_err(|error| list_error(dir, error))?;
     let relative = |path: &Path| rel_path(path.strip_prefix(&root).unwrap_or(path).as_os_str());
 
@@ -89,7 +89,7 @@ fn scan(dir: &Path, limits: ScanLimits, all_tracked: bool) -> Result<FileListing
             bytes = bytes.saturating_add(u64::try_from(stat.st_size).unwrap_or(0));
             if bytes > limits.bytes {
                 let (path, limit) = (dir.to_owned(), limits.bytes);
-                return Err(FileError::TooLarge { path, what: "bytes of code", limit });
+                return Err(FileError::TooLarge { path, unit: "bytes of code", limit });
             }
             listing.files.push(ScannedFile::new(path, &stat));
             listing.check_entry_limit(&limits, 0)?;

@@ -65,7 +65,7 @@ impl FileListing {
         let is_pointer = |path: &&RelPath| {
             let mut start = [0; LFS_FIRST_LINE.len()];
             let is_read =
-                self.root.read(path).is_ok_and(|mut file| file.read_exact(&mut start).is_ok());
+                self.root.open_file(path).is_ok_and(|mut file| file.read_exact(&mut start).is_ok());
             is_read && start == LFS_FIRST_LINE
         };
         let candidates =

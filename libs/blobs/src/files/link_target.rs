@@ -86,5 +86,5 @@ fn strip_root<'t>(root: &RootDir, aliases: &[PathBuf], text: &'t Path) -> Option
 
 pub(super) fn bad_link(link: &RelPath, text: &Path, reason: &'static str) -> FileError {
     let target = text.to_string_lossy().chars().take(300).collect();
-    FileError::BadLink { path: link.to_string(), target, why: reason }
+    FileError::BadLink { path: link.to_string(), target, reason }
 }

@@ -22,7 +22,7 @@ pub(super) fn resolve(
     }
 
     let root = dir.canonicalize().map_err(|source| FileError::Io {
-        what: "open",
+        operation: "open",
         path: dir.to_owned(),
         source,
     })?;
@@ -95,7 +95,7 @@ impl<'a> SymlinkResolver<'a> {
         for file in candidates {
             if let Some(rest) = strip_folder(file.path.as_str(), target) {
                 let path = RelPath::parse(&format!("{copy_path}{rest}"))?;
-                copies.push(SymlinkCopy { at: path, target: file.path.clone() });
+                copies.push(SymlinkCopy { path, target: file.path.clone() });
             }
         }
         self.listing.copies.extend(copies);
@@ -140,11 +140,11 @@ mod tests {
     }
 
     fn copies(listing: &FileListing) -> Vec<(&str, &str)> {
-        listing.copies.iter().map(|copy| (copy.at.as_str(), copy.target.as_str())).collect()
+        listing.copies.iter().map(|copy| (copy.path.as_str(), copy.target.as_str())).collect()
     }
 
     fn skipped(listing: &FileListing) -> Vec<(&str, &str)> {
-        listing.skipped.iter().map(|skipped| (skipped.path.as_str(), skipped.why)).collect()
+        listing.skipped.iter().map(|skipped| (skipped.path.as_str(), skipped.reason)).collect()
     }
 
     #[test]

@@ -13,10 +13,10 @@ impl FileListing {
     /// Fails if the tree is certain to exceed `limits`, which its readers would find only after the
     /// whole upload.
     pub(crate) fn check_tree_limits(&self, limits: &TreeLimits) -> Result<(), TreeError> {
-        let too_large = |unit, limit| Err(TreeError::TooLarge { what: unit, limit });
+        let too_large = |unit, limit| Err(TreeError::TooLarge { unit, limit });
         let files = || self.files.iter().filter(|file| !self.copy_sources.contains(&file.path));
         let paths =
-            || files().map(|file| &file.path).chain(self.copies.iter().map(|copy| &copy.at));
+            || files().map(|file| &file.path).chain(self.copies.iter().map(|copy| &copy.path));
 
         let tree_path_len = |path: &RelPath| match self.stripped_prefix.as_str().len() {
             0 => path.as_str().len() as u64,
@@ -51,16 +51,15 @@ impl FileListing {
     /// Fails with [`FileError::Changed`] unless `later`, a new scan of the same path, lists the same
     /// files with the same metadata.
     pub fn check_unchanged(&self, later: &Self) -> Result<(), FileError> {
-        let changed = |path: &RelPath, change| {
-            Err(FileError::Changed { path: path.to_string(), how: change })
-        };
+        let changed =
+            |path: &RelPath, change| Err(FileError::Changed { path: path.to_string(), change });
         match first_difference(&self.files, &later.files) {
             (Some(old), Some(new)) if old.path == new.path => changed(&old.path, "modified"),
             (Some(old), Some(new)) if old.path < new.path => changed(&old.path, "removed"),
             (Some(old), None) => changed(&old.path, "removed"),
             (_, Some(new)) => changed(&new.path, "added"),
             (None, None) => match first_difference(&self.copies, &later.copies) {
-                (Some(copy), _) | (_, Some(copy)) => changed(&copy.at, "modified"),
+                (Some(copy), _) | (_, Some(copy)) => changed(&copy.path, "modified"),
                 (None, None) => Ok(()),
             },
         }

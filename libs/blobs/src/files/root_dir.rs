@@ -40,7 +40,7 @@ impl RootDir {
     /// Opens a directory, creating it and its parents if necessary.
     pub fn create(path: &Path) -> Result<Self, FileError> {
         fs_err::create_dir_all(path).map_err(|source| FileError::Io {
-            what: "create",
+            operation: "create",
             path: path.to_owned(),
             source,
         })?;
@@ -48,8 +48,8 @@ impl RootDir {
     }
 
     /// Opens a subdirectory as a new root, without following symlinks.
-    pub fn below(&self, path: &RelPath) -> Result<Self, FileError> {
-        Ok(Self { fd: self.dir(path)?, path: self.path.join(path.as_str()) })
+    pub fn open_subdir(&self, path: &RelPath) -> Result<Self, FileError> {
+        Ok(Self { fd: self.open_dir(path)?, path: self.path.join(path.as_str()) })
     }
 
     /// Returns a `/proc/self/fd` path that refers to this directory even if its original path has
@@ -66,7 +66,7 @@ impl RootDir {
     }
 
     /// Opens a file for reading, without blocking. The caller must check the file's type.
-    pub fn read(&self, path: &RelPath) -> Result<File, FileError> {
+    pub fn open_file(&self, path: &RelPath) -> Result<File, FileError> {
         let flags = READ_ONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
         self.open_at(path, flags, Mode::empty()).map(File::from)
     }
@@ -79,7 +79,7 @@ impl RootDir {
     }
 
     /// Opens a directory for reading.
-    pub fn dir(&self, path: &RelPath) -> Result<OwnedFd, FileError> {
+    pub fn open_dir(&self, path: &RelPath) -> Result<OwnedFd, FileError> {
         self.open_at(path, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty())
     }
 
@@ -99,7 +99,7 @@ impl RootDir {
         match result {
             Ok(()) => Ok(()),
             // The existing entry must be a directory, not a symlink to one.
-            Err(Errno::EEXIST) => self.dir(path).map(drop),
+            Err(Errno::EEXIST) => self.open_dir(path).map(drop),
             Err(errno) => Err(errno_error("create", &self.path.join(path.as_str()), errno)),
         }
     }
@@ -140,7 +140,7 @@ impl RootDir {
     /// Moves the entry at `path` to the same path below `dest`, replacing any file there.
     pub fn move_entry(&self, path: &RelPath, dest: &Self) -> Result<(), FileError> {
         let Some((parent, name)) = path.split() else { return Ok(()) };
-        let dest_dir = dest.dir(&parent)?;
+        let dest_dir = dest.open_dir(&parent)?;
         self.in_parent(&parent, |source_dir| {
             nix::fcntl::renameat(source_dir, name, &dest_dir, name)
         })?
@@ -170,7 +170,7 @@ impl RootDir {
         if parent.is_empty() {
             return Ok(syscall(self.fd.as_fd()));
         }
-        let dir = self.dir(parent)?;
+        let dir = self.open_dir(parent)?;
         Ok(syscall(dir.as_fd()))
     }
 
@@ -223,7 +223,7 @@ impl RootDir {
 }
 
 pub(super) fn errno_error(operation: &'static str, path: &Path, errno: Errno) -> FileError {
-    FileError::Io { what: operation, path: path.to_owned(), source: errno.into() }
+    FileError::Io { operation, path: path.to_owned(), source: errno.into() }
 }
 
 #[cfg(test)]
@@ -247,7 +247,7 @@ mod tests {
         symlink(outside.path().join("secret"), dir.path().join("in/file")).expect("links");
         let root = RootDir::open(dir.path()).expect("opens");
         for bad in ["in/link/secret", "in/file", "in/link"] {
-            assert!(matches!(root.read(&path(bad)), Err(FileError::Link(..))), "{bad}");
+            assert!(matches!(root.open_file(&path(bad)), Err(FileError::Link(..))), "{bad}");
             let step = root.open_stepwise(&path(bad), READ_ONLY, Mode::empty());
             assert_eq!(step.expect_err(bad), Errno::ELOOP, "{bad}");
         }
@@ -269,11 +269,11 @@ mod tests {
         root.create_file(&path("c/x"), true).expect("creates").write_all(b"hi").expect("writes");
         assert!(root.create_file(&path("c/x"), true).is_err());
         let mut text = String::new();
-        let mut file = root.read(&path("c/x")).expect("opens");
+        let mut file = root.open_file(&path("c/x")).expect("opens");
         file.read_to_string(&mut text).expect("reads");
         assert_eq!(text, "hi");
         assert_ne!(file.metadata().expect("stats").permissions().mode() & 0o100, 0);
-        assert!(matches!(root.read(&path("c/y")), Err(FileError::Missing(..))));
+        assert!(matches!(root.open_file(&path("c/y")), Err(FileError::Missing(..))));
         root.remove_file(&path("c/x")).expect("removes");
     }
 }

@@ -42,7 +42,7 @@ pub struct ScannedFile {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SkippedEntry {
     pub path: String,
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
 /// The entries that `exclude` patterns left out of a listing. A directory counts once.
@@ -68,7 +68,7 @@ impl ExcludedEntries {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SymlinkCopy {
     /// The copy's path, relative to the listing's root.
-    pub at: RelPath,
+    pub path: RelPath,
     /// The target, which is one of the listing's files.
     pub target: RelPath,
 }
@@ -136,7 +136,7 @@ impl FileListing {
     pub fn tree_paths(&self) -> Vec<RelPath> {
         let files = self.files.iter().map(|file| &file.path);
         let files = files.filter(|path| !self.copy_sources.contains(path));
-        let copies = self.copies.iter().map(|copy| &copy.at);
+        let copies = self.copies.iter().map(|copy| &copy.path);
         let listed_paths = files.chain(copies).chain(self.links.iter().map(|link| &link.path));
         let mut paths: Vec<RelPath> =
             listed_paths.filter_map(|path| self.path_in_tree(path).ok()).collect();
@@ -145,7 +145,7 @@ impl FileListing {
     }
 
     pub(super) fn skip(&mut self, path: &(impl ToString + ?Sized), reason: &'static str) {
-        self.skipped.push(SkippedEntry { path: path.to_string(), why: reason });
+        self.skipped.push(SkippedEntry { path: path.to_string(), reason });
     }
 
     /// Checks the number of entries, plus the `extra_entries` that were only visited, against the
@@ -156,7 +156,7 @@ impl FileListing {
         extra_entries: u64,
     ) -> Result<(), FileError> {
         let too_large = |unit, limit| {
-            Err(FileError::TooLarge { path: self.root.path().to_owned(), what: unit, limit })
+            Err(FileError::TooLarge { path: self.root.path().to_owned(), unit, limit })
         };
         let entries = self.files.len() + self.copies.len() + self.links.len() + self.dirs.len();
         if entries as u64 + extra_entries > limits.entries {
@@ -223,7 +223,7 @@ pub fn scan_user_path_excluding(
     exclude: &[String],
 ) -> Result<FileListing, FileError> {
     let resolved = path.canonicalize().map_err(|source| FileError::Io {
-        what: "open",
+        operation: "open",
         path: path.to_owned(),
         source,
     })?;
@@ -246,7 +246,7 @@ pub fn scan_user_path_excluding(
 
     links::resolve(&mut listing, &resolved, &links, &limits)?;
     match listing.skipped.pop() {
-        Some(SkippedEntry { path, why: reason }) => scan_hub_snapshot(&resolved, limits, options)
+        Some(SkippedEntry { path, reason }) => scan_hub_snapshot(&resolved, limits, options)
             .ok_or(FileError::Kind { path, kind: reason }),
         None => Ok(listing),
     }
@@ -326,12 +326,12 @@ impl FileScanner {
                 let limit = self.limits.depth as u64;
                 return Err(FileError::TooLarge {
                     path: full_path,
-                    what: "nested directories",
+                    unit: "nested directories",
                     limit,
                 });
             }
 
-            let fd = self.listing.root.dir(&path)?;
+            let fd = self.listing.root.open_dir(&path)?;
             let full_path = self.listing.root.path().join(path.as_str());
             let mut dir = nix::dir::Dir::from_fd(fd)
                 .map_err(|errno| errno_error("list", &full_path, errno))?;
@@ -396,7 +396,7 @@ impl FileScanner {
         self.bytes = self.bytes.saturating_add(scanned.stat.size);
         if self.bytes > self.limits.bytes {
             let path = self.listing.root.path().to_owned();
-            return Err(FileError::TooLarge { path, what: "bytes", limit: self.limits.bytes });
+            return Err(FileError::TooLarge { path, unit: "bytes", limit: self.limits.bytes });
         }
         self.listing.files.push(scanned);
         Ok(())
@@ -497,7 +497,7 @@ mod tests {
         fs_err::write(outside.path().join("f"), "secret").expect("writes");
         fs_err::rename(dir.path().join("out/d"), dir.path().join("out/old")).expect("moves");
         symlink(outside.path(), dir.path().join("out/d")).expect("links");
-        assert!(matches!(listing.root.read(&listing.files[0].path), Err(FileError::Link(..))));
+        assert!(matches!(listing.root.open_file(&listing.files[0].path), Err(FileError::Link(..))));
     }
 
     #[test]
@@ -522,7 +522,7 @@ mod tests {
             });
             for _ in 0..100_000 {
                 let file =
-                    scan(dir.path(), "out/d").and_then(|all| all.root.read(&path("out/d/f")));
+                    scan(dir.path(), "out/d").and_then(|all| all.root.open_file(&path("out/d/f")));
                 match file.map(std::io::read_to_string) {
                     Ok(text) if text.as_ref().is_ok_and(|text| text == "mine") => read += 1,
                     Ok(other) => {

@@ -105,7 +105,7 @@ impl ScanOptions {
                 scanner.add_file(target.clone(), &stat)?;
                 scanner.listing.copy_sources.insert(target.clone());
             }
-            scanner.listing.copies.push(SymlinkCopy { at: path, target });
+            scanner.listing.copies.push(SymlinkCopy { path, target });
         }
         Ok(())
     }

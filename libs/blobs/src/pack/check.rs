@@ -89,7 +89,7 @@ impl PackVerifier {
     }
 
     /// Returns the number of bytes consumed.
-    pub fn seen(&self) -> u64 {
+    pub fn consumed_bytes(&self) -> u64 {
         self.position as u64
     }
 
@@ -100,7 +100,7 @@ impl PackVerifier {
 
     /// Returns the entries if the whole pack has been verified.
     pub fn finish(&self) -> Option<&[PackEntry]> {
-        (self.seen() == self.size()).then_some(self.entries.as_slice())
+        (self.consumed_bytes() == self.size()).then_some(self.entries.as_slice())
     }
 
     fn index_offset(&self) -> usize {
@@ -123,7 +123,7 @@ impl PackVerifier {
                     is_complete.then(|| Digest::from_bytes(*self.hasher.finalize().as_bytes()))
                 };
                 if id.is_some_and(|id| id != entry.id) {
-                    return Err(PackError::Corrupt { chunk: entry.id, why: "digest mismatch" });
+                    return Err(PackError::Corrupt { chunk: entry.id, reason: "digest mismatch" });
                 }
             }
             ChunkEncoding::Zstd => {

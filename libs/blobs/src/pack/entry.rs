@@ -67,14 +67,14 @@ impl PackEntry {
 pub fn decode_stored_chunk(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
     let data = unpack(entry, stored)?;
     if Digest::of(&data) != entry.id {
-        return Err(PackError::Corrupt { chunk: entry.id, why: "digest mismatch" });
+        return Err(PackError::Corrupt { chunk: entry.id, reason: "digest mismatch" });
     }
     Ok(data)
 }
 
 /// Decodes a stored chunk and checks its length, but not its digest.
 pub(crate) fn unpack(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
-    let corrupt = |reason| PackError::Corrupt { chunk: entry.id, why: reason };
+    let corrupt = |reason| PackError::Corrupt { chunk: entry.id, reason };
     if stored.len() != entry.stored_len as usize {
         return Err(corrupt("stored data is truncated"));
     }

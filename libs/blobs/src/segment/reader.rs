@@ -68,7 +68,7 @@ impl Segment {
     }
 
     /// Returns the start offset, which equals the end offset for an empty segment.
-    pub fn from(&self) -> u64 {
+    pub fn start(&self) -> u64 {
         self.blocks.first().map_or(self.end, |block| block.start_offset)
     }
 
@@ -116,7 +116,7 @@ impl Segment {
                 return block.start_offset;
             }
         }
-        self.from()
+        self.start()
     }
 
     fn records(&self, block: usize, min_offset: u64) -> SegmentRecords<'_> {
@@ -361,7 +361,7 @@ mod tests {
         }
         assert_eq!(writer.lines(), 20_000);
         let segment = Segment::open(writer.finish().expect("ok")).expect("opens");
-        assert_eq!((segment.from(), segment.lines()), (3, 20_000));
+        assert_eq!((segment.start(), segment.lines()), (3, 20_000));
         let tail = segment.tail_offset(10);
         assert!(tail > segment.end() - (600 << 10) && tail < segment.end() - 400);
         assert_eq!(segment.tail_offset(1 << 40), 3);

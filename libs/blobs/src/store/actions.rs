@@ -114,7 +114,7 @@ impl ActionCache {
     }
 
     /// Drops the index so that it is reloaded on next use, since another process may have written.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn unload_index(&mut self) {
         self.index = None;
     }
 
@@ -366,7 +366,7 @@ mod tests {
             actions.put(&key(99), &n.to_le_bytes().repeat(250)).expect("puts");
             assert!(actions.index().bytes() < 70_000);
         }
-        actions.forget();
+        actions.unload_index();
         for n in 0..20 {
             assert_eq!(actions.get(&key(n), true), Some(vec![7; 1_000]));
         }
@@ -395,7 +395,7 @@ mod tests {
         }
         fs::remove_file(actions.path(1)).expect("removed");
         fs::create_dir(actions.path(1)).expect("made");
-        actions.forget();
+        actions.unload_index();
         let there: Vec<bool> = (0..3).map(|n| actions.get(&key(n), true).is_some()).collect();
         assert_eq!(there, [true, false, true]);
     }
@@ -411,7 +411,7 @@ mod tests {
         let whole = fs::read(&path).expect("reads");
         for cut in [whole.len() - 1, whole.len() - 120, 3, 0] {
             fs::write(&path, &whole[..cut]).expect("writes");
-            actions.forget();
+            actions.unload_index();
             let there = (0..3).filter(|n| actions.get(&key(*n), false).is_some()).count();
             assert_eq!(there, cut.saturating_sub(MAGIC.len()) / (HEADER_BYTES + 100));
             actions.put(&key(3), b"new").expect("begins a file of its own");

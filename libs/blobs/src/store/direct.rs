@@ -56,7 +56,7 @@ fn open_uploads(writer: &ProjectWriter) -> MutexGuard<'_, OpenDirectUploads> {
 }
 
 fn rejection(pack: PackId, reason: impl std::fmt::Display) -> StoreError {
-    StoreError::BadPack { pack, why: format!("{reason}; upload it again"), source: None }
+    StoreError::BadPack { pack, reason: format!("{reason}; upload it again"), source: None }
 }
 
 impl BlobStore {

@@ -80,7 +80,7 @@ fn owners(files: &StoreFiles) -> Result<Vec<FenceOwner>, StoreError> {
 }
 
 /// Returns the current writer of a shared store: the one with the highest term.
-pub(super) fn highest(files: &StoreFiles) -> Result<Option<FenceOwner>, StoreError> {
+pub(super) fn highest_owner(files: &StoreFiles) -> Result<Option<FenceOwner>, StoreError> {
     Ok(owners(files)?.into_iter().max())
 }
 
@@ -178,7 +178,7 @@ impl WriteClaim {
     /// acknowledging it.
     pub(super) fn confirm(&self) -> Result<(), StoreError> {
         let Some(owner) = self.owner else { return Ok(()) };
-        let highest = highest(&self.files)?;
+        let highest = highest_owner(&self.files)?;
         if self.has_resigned.load(Ordering::Acquire) || highest != Some(owner) {
             let term = highest.map_or(0, |highest| highest.term);
             return Err(StoreError::Fenced { dir: self.files.location().describe(""), term });
@@ -190,13 +190,13 @@ impl WriteClaim {
     pub(super) fn unless_fenced<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         match result {
             Ok(value) => self.confirm().map(|()| value),
-            Err(error) => Err(self.explain(error)),
+            Err(error) => Err(self.prefer_fenced_error(error)),
         }
     }
 
     /// Replaces a write error with `Fenced` if this writer has been fenced, which takes precedence
     /// over the symptom.
-    pub(super) fn explain(&self, error: StoreError) -> StoreError {
+    pub(super) fn prefer_fenced_error(&self, error: StoreError) -> StoreError {
         // Being fenced makes no request to a bucket fail, and asking would double the wait.
         if matches!(error, StoreError::Bucket(_) | StoreError::Overloaded) {
             return error;

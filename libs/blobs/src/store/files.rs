@@ -145,7 +145,7 @@ impl StoreFiles {
 
     /// Returns the term of the last cluster leader that wrote here, or 0 if there was none.
     pub fn last_term(&self) -> Result<u64, StoreError> {
-        Ok(fence::highest(self)?.map_or(0, |writer| writer.term))
+        Ok(fence::highest_owner(self)?.map_or(0, |writer| writer.term))
     }
 }
 

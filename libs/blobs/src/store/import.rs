@@ -42,8 +42,8 @@ impl BlobStore {
 
         for scanned in &listing.files {
             let path = || listing.root.path().join(scanned.path.as_str());
-            let read_error = |source| FileError::Io { what: "read", path: path(), source };
-            let file = listing.root.read(&scanned.path)?;
+            let read_error = |source| FileError::Io { operation: "read", path: path(), source };
+            let file = listing.root.open_file(&scanned.path)?;
             let mut chunker = Chunker::new(&file, scanned.stat.size).map_err(read_error)?;
             let mut chunks = Vec::new();
             while let Some(chunk) = chunker.next_chunk().map_err(read_error)? {
@@ -59,7 +59,7 @@ impl BlobStore {
 
         for copy in &listing.copies {
             if let Some((executable, chunks)) = imported.get(&copy.target) {
-                builder.file(&listing.path_in_tree(&copy.at)?, *executable, chunks)?;
+                builder.file(&listing.path_in_tree(&copy.path)?, *executable, chunks)?;
             }
         }
         for link in &listing.links {

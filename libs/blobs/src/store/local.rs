@@ -110,11 +110,11 @@ impl BlobStore {
     ///
     /// The store serves the data found by the last [scan](Self::look), and rejects writes until it
     /// [takes over](Self::take_over).
-    pub fn share(dir: impl AsRef<Path>, peer: u64) -> Result<Self, StoreError> {
+    pub fn open_shared(dir: impl AsRef<Path>, peer: u64) -> Result<Self, StoreError> {
         Self::new(StoreFiles::folder(dir), None, StoreOptions::default(), Some(peer))
     }
 
-    /// Like [`Self::share`], for either kind of location.
+    /// Like [`Self::open_shared`], for either kind of location.
     ///
     /// For a bucket, the private local directory `scratch` holds partial uploads and caches. It may
     /// be deleted while the store is closed.
@@ -135,7 +135,7 @@ impl BlobStore {
             fs::metadata(dir).map_err(StoreError::io("access", dir))?;
         }
 
-        let writer = fence::highest(&files)?;
+        let writer = fence::highest_owner(&files)?;
         let peer = writer.map(|writer| writer.peer);
         let store = Self::new(files, None, StoreOptions::default(), peer)?;
 
@@ -143,7 +143,7 @@ impl BlobStore {
             writer.zip(dir).map(|(writer, dir)| fence::writers_dir(&dir).join(writer.to_string()));
         let projects = store.all_projects(writer_dir.as_slice())?;
         store.for_each_project(&projects, |project| {
-            project.view(writer, store.options.open_threads)
+            project.index_read_only(writer, store.options.open_threads)
         })?;
         Ok(store)
     }
@@ -203,7 +203,7 @@ impl BlobStore {
     ///
     /// If the store was seen before, an empty directory in its place means that the file system is
     /// not mounted, and is an error.
-    pub fn reach(&self) -> Result<(), StoreError> {
+    pub fn check_reachable(&self) -> Result<(), StoreError> {
         // This is polled, and a bucket charges far more for a listing than for a read.
         if !self.files.is_bucket() {
             list(&fence::writers_dir(&self.dir))?;
@@ -219,13 +219,13 @@ impl BlobStore {
 
     /// Indexes the packs that the current writer has added since the last call, so that a takeover
     /// is fast. Does nothing if this process is the writer.
-    pub fn look(&self) -> Result<(), StoreError> {
+    pub fn index_new_packs(&self) -> Result<(), StoreError> {
         let _scan_lock = self.scan_lock.lock().unwrap_or_else(PoisonError::into_inner);
         if self.claim().is_some() {
             return Ok(());
         }
         self.for_each_project(&self.all_projects(&[])?, |project| {
-            project.look(self.options.open_threads)
+            project.scan_as_reader(self.options.open_threads)
         })
     }
 
@@ -237,7 +237,7 @@ impl BlobStore {
         let scan_lock = self.claim().is_none().then(|| self.scan_lock.lock());
         match (self.claim(), scan_lock) {
             (Some(claim), _) => claim.confirm(),
-            (None, Some(_scan_lock)) => project.look(self.options.open_threads),
+            (None, Some(_scan_lock)) => project.scan_as_reader(self.options.open_threads),
             (None, None) => Err(fenced_write_error(&self.files)),
         }
     }
@@ -249,7 +249,7 @@ impl BlobStore {
     /// nothing for a standalone store.
     pub fn take_over(&self, term: u64) -> Result<(), StoreError> {
         let Some(peer) = self.peer else { return Ok(()) };
-        self.reach()?;
+        self.check_reachable()?;
 
         // Lock before raising the fence, which a standalone coordinator could otherwise remove.
         self.lock()?;
@@ -388,7 +388,7 @@ impl BlobStore {
         claim.create_project_dirs(projects.iter().map(|project| &project.name))?;
         let threads = self.options.open_threads;
         self.for_each_project(&projects, |project| {
-            project.begin(claim, &earlier_dirs, threads).map(drop)
+            project.begin_writing(claim, &earlier_dirs, threads).map(drop)
         })?;
         claim.confirm()?;
         claim.sweep(&earlier_dirs);
@@ -462,7 +462,7 @@ impl BlobStore {
                 // If the file system has been unmounted, the project would be created on the
                 // underlying disk.
                 claim.confirm()?;
-                project.begin(&claim, &[], 1)?
+                project.begin_writing(&claim, &[], 1)?
             }
         };
         Ok((project, writer))
@@ -501,8 +501,12 @@ impl BlobStore {
 
     /// Returns the file for a pack's partial upload. A client on the local fast path writes the
     /// pack there itself, then starts its upload at the end offset.
-    pub fn part_file(&self, project: &ProjectName, pack: PackId) -> Result<PathBuf, StoreError> {
-        self.writer(project)?.1.part_file(pack)
+    pub fn partial_upload_file(
+        &self,
+        project: &ProjectName,
+        pack: PackId,
+    ) -> Result<PathBuf, StoreError> {
+        self.writer(project)?.1.partial_upload_file(pack)
     }
 
     /// Starts or resumes the upload of a pack of `size` bytes, identified by its index. Each chunk
@@ -546,14 +550,18 @@ impl BlobStore {
     /// Flushes the project's journal to a pack, so that other coordinators find its chunks at their
     /// next [scan](Self::look) instead of only when the journal is full. The chunks are durable
     /// even if this fails.
-    pub fn settle(&self, project: &ProjectName) -> Result<(), StoreError> {
+    pub fn flush_journal(&self, project: &ProjectName) -> Result<(), StoreError> {
         let (project, writer) = self.writer(project)?;
-        project.settle(&writer)
+        project.flush_journals(&writer)
     }
 
     /// Returns the path of the file that holds a chunk, and the chunk's entry. Returns `None`
     /// for a bucket.
-    pub fn place(&self, project: &ProjectName, id: &Digest) -> Option<(PathBuf, PackEntry)> {
+    pub fn locate_chunk_file(
+        &self,
+        project: &ProjectName,
+        id: &Digest,
+    ) -> Option<(PathBuf, PackEntry)> {
         let dir = self.location().folder()?;
         let project = self.existing_project(project)?;
         let (file, entry) = project.locate(id)?;

@@ -37,9 +37,9 @@ pub struct StoreCopy<'a> {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CopyProgress {
     /// Bytes present at the destination, including those from earlier rounds.
-    pub there: u64,
+    pub copied_bytes: u64,
     /// Size of all files to be copied.
-    pub all: u64,
+    pub total_bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -100,9 +100,9 @@ impl StoreCopy<'_> {
             let dest_sizes: HashMap<String, u64> =
                 dest_files.map(|file| (file.name, file.size)).collect();
             for file in source.files.iter().filter(|file| !file.name.ends_with(JOURNAL_SUFFIX)) {
-                plan.progress.all += file.size;
+                plan.progress.total_bytes += file.size;
                 if dest_sizes.get(&file.name) == Some(&file.size) {
-                    plan.progress.there += file.size;
+                    plan.progress.copied_bytes += file.size;
                 } else {
                     plan.files.push((path_of(&file.name), file.size));
                 }
@@ -144,7 +144,7 @@ impl StoreCopy<'_> {
         std::thread::scope(|scope| {
             let copying = scope.spawn(move || try_map(&plan.files, COPY_THREADS, copy));
             for size in sizes_rx {
-                progress.there += size;
+                progress.copied_bytes += size;
                 if !should_continue(progress) {
                     is_stopped.store(true, Ordering::Relaxed);
                 }
@@ -159,7 +159,7 @@ impl StoreCopy<'_> {
         let pack = name.rsplit('/').next().and_then(PackName::from_file_name);
         if let (None, Some(from)) = (pack, self.from.location().folder()) {
             return match self.to.backend.put_file(name, &from.join(name)) {
-                Err(StoreError::Io { what: "read", source, .. })
+                Err(StoreError::Io { operation: "read", source, .. })
                     if source.kind() == ErrorKind::NotFound =>
                 {
                     self.confirm_deleted(name)

@@ -156,7 +156,7 @@ impl ProjectStore {
             Err(error) if is_missing(&error) && !self.knows_pack(name) => Ok(None),
             Err(source) => {
                 let reason = "it is no longer readable".into();
-                Err(StoreError::BadPack { pack, why: reason, source: Some(source) })
+                Err(StoreError::BadPack { pack, reason, source: Some(source) })
             }
         }
     }

@@ -10,7 +10,7 @@ use super::{BlobStore, StoreError};
 
 impl BlobStore {
     /// Returns the action object `ac/KEY`, if it is still cached. Never waits for a bucket.
-    pub fn ac_get(&self, project: &ProjectName, key: &Digest) -> Option<Vec<u8>> {
+    pub fn get_action(&self, project: &ProjectName, key: &Digest) -> Option<Vec<u8>> {
         let project = self.existing_project(project)?;
         let may_write = project.writer().is_some() && !self.is_catching_up();
         run_blocking(|| {
@@ -20,7 +20,7 @@ impl BlobStore {
 
     /// Stores the action object `ac/KEY`, evicting the least recently used objects if the size
     /// limit is exceeded. It reaches a bucket a moment later.
-    pub fn ac_put(
+    pub fn put_action(
         &self,
         project: &ProjectName,
         key: &Digest,
@@ -31,7 +31,7 @@ impl BlobStore {
         {
             let (key, value) = (*key, value.to_vec());
             store.start_job(project, BackgroundJob::WriteAction(key), move |store, project| {
-                store.ac_put(project, &key, &value).map_err(Arc::new)
+                store.put_action(project, &key, &value).map_err(Arc::new)
             });
             return Ok(());
         }
@@ -59,7 +59,10 @@ impl BlobStore {
     ///
     /// # Errors
     /// Fails rather than omit an object. Only the writer has all objects of a bucket.
-    pub fn ac_entries(&self, project: &ProjectName) -> Result<Vec<(Digest, Vec<u8>)>, StoreError> {
+    pub fn list_actions(
+        &self,
+        project: &ProjectName,
+    ) -> Result<Vec<(Digest, Vec<u8>)>, StoreError> {
         if self.side_files().is_bucket() {
             self.writing_claim()?;
         }

@@ -45,7 +45,7 @@ fn fill_store_from_three_writers(dir: &Path) -> Vec<Digest> {
     };
     fill(&BlobStore::open(dir).expect("opens"), "one alone");
     for term in [1, 2] {
-        let store = BlobStore::share(dir, term).expect("opens");
+        let store = BlobStore::open_shared(dir, term).expect("opens");
         store.take_over(term).expect("takes over");
         fill(&store, &format!("the leader of term {term}"));
     }
@@ -67,11 +67,11 @@ fn f12_store_takeover_killed_at_any_step_loses_no_data() {
             let kept = fill_store_from_three_writers(dir.path());
             let (taken, was_killed) = killed_after(steps, || match alone {
                 true => BlobStore::open(dir.path()).map(drop),
-                false => BlobStore::share(dir.path(), 3).and_then(|store| store.take_over(3)),
+                false => BlobStore::open_shared(dir.path(), 3).and_then(|store| store.take_over(3)),
             });
             // Later leaders take over, and the killed one retries.
             for term in [4, 3, 5] {
-                let next = BlobStore::share(dir.path(), term).expect("opens");
+                let next = BlobStore::open_shared(dir.path(), term).expect("opens");
                 if next.take_over(term).is_err() {
                     assert_eq!(term, 3, "killed at step {steps}");
                     continue;
@@ -115,7 +115,7 @@ fn f12_journal_packed_during_takeover_is_found_in_its_pack() {
             builder.push(&chunk(&format!("{text} of the leader of term 2")));
         }
         let pack = builder.finish();
-        let next = BlobStore::share(dir.path(), 3).expect("opens");
+        let next = BlobStore::open_shared(dir.path(), 3).expect("opens");
         // The old writer finishes a conversion that it started before the fence was raised.
         let act = move || {
             fs::write(packs.join(format!("{}.pack", pack.id)), pack.parts.concat())
@@ -145,7 +145,7 @@ fn f12_retried_takeover_leaves_no_writer_that_outlives_the_term() {
             alone.put_blob(name, "one").expect("is durable");
         }
         drop(alone);
-        let store = BlobStore::share(dir.path(), 1).expect("opens");
+        let store = BlobStore::open_shared(dir.path(), 1).expect("opens");
         let (taken, _) = killed_after(steps, || store.take_over(3));
         if taken.is_ok() {
             break;
@@ -174,12 +174,12 @@ fn f12_retried_takeover_leaves_no_writer_that_outlives_the_term() {
 #[test]
 fn f12_journal_is_recovered_when_project_directory_was_lost() {
     let dir = tempfile::tempdir().expect("a folder");
-    let one = BlobStore::share(dir.path(), 1).expect("opens");
+    let one = BlobStore::open_shared(dir.path(), 1).expect("opens");
     one.take_over(1).expect("takes over");
     let id = one.put_blob(&project(), "acknowledged").expect("is durable");
     drop(one);
     fs::remove_dir_all(dir.path().join("projects")).expect("removes");
-    let two = BlobStore::share(dir.path(), 2).expect("opens");
+    let two = BlobStore::open_shared(dir.path(), 2).expect("opens");
     two.take_over(2).expect("takes over");
     assert_has(&two, &[id]);
 }
@@ -189,7 +189,7 @@ fn f12_journal_is_recovered_when_project_directory_was_lost() {
 fn concurrent_takeovers_do_not_share_temporary_files() {
     for step in 0.. {
         let dir = tempfile::tempdir().expect("a folder");
-        let store = BlobStore::share(dir.path(), 1).expect("opens");
+        let store = BlobStore::open_shared(dir.path(), 1).expect("opens");
         let root = dir.path().to_owned();
         let act = move || {
             let names = list(&root).expect("lists").into_iter().map(|(name, _)| name);

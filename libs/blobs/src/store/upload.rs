@@ -50,7 +50,7 @@ pub(super) fn new_verifier(
     index: &[u8],
     size: u64,
 ) -> Result<PackVerifier, StoreError> {
-    let rejection = |reason: String, source| StoreError::BadPack { pack, why: reason, source };
+    let rejection = |reason: String, source| StoreError::BadPack { pack, reason, source };
     check_size(pack, size)?;
     if PackId::for_pack_index(index) != pack {
         return Err(rejection("its ID does not match the BLAKE3 digest of its index".into(), None));
@@ -62,7 +62,7 @@ pub(super) fn new_verifier(
 pub(super) fn check_size(pack: PackId, size: u64) -> Result<(), StoreError> {
     if size > PACK_BYTES_MAX {
         let reason = format!("its size of {size} bytes exceeds the limit of {PACK_BYTES_MAX}");
-        return Err(StoreError::BadPack { pack, why: reason, source: None });
+        return Err(StoreError::BadPack { pack, reason, source: None });
     }
     Ok(())
 }
@@ -101,7 +101,7 @@ impl PartialPack {
 
     fn received(&mut self) -> Result<u64, StoreError> {
         self.open_file()?;
-        Ok(self.verifier.seen())
+        Ok(self.verifier.consumed_bytes())
     }
 
     fn append(
@@ -122,7 +122,7 @@ impl PartialPack {
 
         // Overlap writeback with the rest of the transfer.
         let start = offset / WRITEBACK_BYTES * WRITEBACK_BYTES;
-        let end = self.verifier.seen() / WRITEBACK_BYTES * WRITEBACK_BYTES;
+        let end = self.verifier.consumed_bytes() / WRITEBACK_BYTES * WRITEBACK_BYTES;
         if will_sync && end > start {
             crate::files::start_writeback(self.open_file()?.file(), start, end - start);
         }
@@ -152,7 +152,7 @@ impl PackUpload {
     }
 
     fn rejection(&self, reason: String, source: Option<PackError>) -> StoreError {
-        StoreError::BadPack { pack: self.pack, why: reason, source }
+        StoreError::BadPack { pack: self.pack, reason, source }
     }
 
     /// Returns how much of the pack has been received.
@@ -166,7 +166,8 @@ impl PackUpload {
 
     /// Writes `data` at `offset`, skipping bytes that were already received.
     pub fn append(&self, offset: u64, data: &[u8]) -> Result<(), StoreError> {
-        self.append_new_bytes(offset, data).map_err(|error| self.writer.claim.explain(error))
+        self.append_new_bytes(offset, data)
+            .map_err(|error| self.writer.claim.prefer_fenced_error(error))
     }
 
     fn append_new_bytes(&self, offset: u64, data: &[u8]) -> Result<(), StoreError> {
@@ -206,7 +207,7 @@ impl PackUpload {
             return Ok(chunks);
         }
 
-        let explain = |error| self.writer.claim.explain(error);
+        let explain = |error| self.writer.claim.prefer_fenced_error(error);
         let received = part.received().map_err(explain)?;
         let Some(entries) = part.verifier.finish().map(<[PackEntry]>::to_vec) else {
             let offset = part.verifier.size();

@@ -96,7 +96,7 @@ impl<'a, S: ChunkSource> TreeBrowser<'a, S> {
         self.bytes_read = self.bytes_read.saturating_add(bytes);
         if self.bytes_read > LISTING_BYTES_MAX {
             return Err(TreeError::TooLarge {
-                what: "bytes of directory entries per lookup",
+                unit: "bytes of directory entries per lookup",
                 limit: LISTING_BYTES_MAX,
             });
         }
@@ -221,7 +221,7 @@ mod tests {
         type Error = TreeError;
         fn chunk(&self, id: &Digest) -> Result<Bytes, TreeError> {
             self.1.set(self.1.get() + 1);
-            self.0.get(id).cloned().ok_or(TreeError::Malformed { node: *id, why: "lost" })
+            self.0.get(id).cloned().ok_or(TreeError::Malformed { node: *id, reason: "lost" })
         }
     }
 
@@ -231,7 +231,7 @@ mod tests {
         let mut chunks: Vec<Chunk> = (0..FAN_OUT + 9).map(part).collect();
         let whole: Vec<u8> = chunks.iter().flat_map(|chunk| chunk.data.to_vec()).collect();
         let parts: Vec<_> = chunks.iter().map(Chunk::reference).collect();
-        let content = ContentRef::of(&parts, &mut chunks).expect("it fits");
+        let content = ContentRef::from_parts(&parts, &mut chunks).expect("it fits");
         let source = CountingSource::new(chunks);
         let mut reader = ContentReader::new(content);
         assert_eq!(reader.read(&source, 1, 4).expect("it reads"), whole[1..5]);
@@ -248,7 +248,7 @@ mod tests {
     fn browser_reads_large_directories_and_follows_links_but_no_cycle() {
         let path = |text: &str| RelPath::parse(text).expect("a path");
         let mut chunks = Vec::new();
-        let content = ContentRef::of(&[], &mut chunks).expect("it is empty");
+        let content = ContentRef::from_parts(&[], &mut chunks).expect("it is empty");
         let kind = DirEntryKind::File { executable: false, content };
         let file = |n| DirEntry { name: format!("{n:06}"), kind: kind.clone() };
         let large = encode_dir(&(0..12_000).map(file).collect::<Vec<_>>(), &mut chunks);

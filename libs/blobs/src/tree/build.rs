@@ -46,7 +46,7 @@ impl TreeBuilder {
         parts: &[ChunkRef],
     ) -> Result<(), TreeError> {
         let (dir, name) = path.split().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
-        let content = ContentRef::of(parts, &mut self.lists)?;
+        let content = ContentRef::from_parts(parts, &mut self.lists)?;
         let entries_by_name = &mut self.root.ensure_dir(&dir)?.0;
         match entries_by_name.insert(name.to_owned(), PendingDirEntry::File { executable, content })
         {

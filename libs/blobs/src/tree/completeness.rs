@@ -77,7 +77,7 @@ impl SubtreeTotals {
     }
 
     fn check(&self, limits: &TreeLimits) -> Result<(), TreeError> {
-        let too_large = |unit, limit| Err(TreeError::TooLarge { what: unit, limit });
+        let too_large = |unit, limit| Err(TreeError::TooLarge { unit, limit });
         if self.paths.saturating_add(self.parts) > limits.entries {
             return too_large("files, directories and chunks", limits.entries);
         }
@@ -288,7 +288,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         let invalid = malformed(content.id);
         if content.size > DIR_BYTES_MAX {
             return Err(TreeError::TooLarge {
-                what: "bytes per directory node",
+                unit: "bytes per directory node",
                 limit: DIR_BYTES_MAX,
             }
             .into());
@@ -335,7 +335,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         self.entries_read = self.entries_read.saturating_add(count);
         if self.entries_read > self.limits.entries {
             let limit = self.limits.entries;
-            return Err(TreeError::TooLarge { what: "files, directories and chunks", limit });
+            return Err(TreeError::TooLarge { unit: "files, directories and chunks", limit });
         }
         Ok(())
     }
@@ -343,7 +343,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
     fn check_depth(&self, depth: usize) -> Result<(), TreeError> {
         if depth > self.limits.depth {
             let limit = self.limits.depth as u64;
-            return Err(TreeError::TooLarge { what: "nested directories", limit });
+            return Err(TreeError::TooLarge { unit: "nested directories", limit });
         }
         Ok(())
     }
@@ -369,7 +369,7 @@ mod tests {
         type Error = TreeError;
         fn chunk(&self, id: &Digest) -> Result<Bytes, TreeError> {
             self.reads.set(self.reads.get() + 1);
-            self.chunks.get(id).cloned().ok_or(TreeError::Malformed { node: *id, why: "lost" })
+            self.chunks.get(id).cloned().ok_or(TreeError::Malformed { node: *id, reason: "lost" })
         }
     }
 
@@ -393,7 +393,7 @@ mod tests {
         }
         fn file(&mut self, parts: &[ChunkRef]) -> DirEntryKind {
             let mut lists = Vec::new();
-            let content = ContentRef::of(parts, &mut lists).expect("it fits the lists");
+            let content = ContentRef::from_parts(parts, &mut lists).expect("it fits the lists");
             self.chunks.extend(lists.into_iter().map(|chunk| (chunk.id, chunk.data)));
             DirEntryKind::File { executable: false, content }
         }
@@ -404,7 +404,7 @@ mod tests {
 
     fn too_large<T: std::fmt::Debug>(result: Result<T, TreeError>) -> &'static str {
         match result {
-            Err(TreeError::TooLarge { what, .. }) => what,
+            Err(TreeError::TooLarge { unit: what, .. }) => what,
             other => panic!("it was not too large: {other:?}"),
         }
     }

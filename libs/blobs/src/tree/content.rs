@@ -28,7 +28,7 @@ pub struct ContentRef {
 impl ContentRef {
     /// Creates a reference to the concatenation of `parts`. Appends any list chunks that it needs
     /// to `lists`.
-    pub fn of(parts: &[ChunkRef], lists: &mut Vec<Chunk>) -> Result<Self, TreeError> {
+    pub fn from_parts(parts: &[ChunkRef], lists: &mut Vec<Chunk>) -> Result<Self, TreeError> {
         let size = parts.iter().map(|part| u64::from(part.len)).sum();
         match parts {
             [] => Ok(Self { size: 0, depth: 0, id: Digest::of(&[]) }),
@@ -50,7 +50,7 @@ impl ContentRef {
             }
             _ => {
                 let limit = (FAN_OUT * FAN_OUT) as u64;
-                Err(TreeError::TooLarge { what: "chunks per file", limit })
+                Err(TreeError::TooLarge { unit: "chunks per file", limit })
             }
         }
     }

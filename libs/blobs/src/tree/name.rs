@@ -13,7 +13,7 @@ pub enum NameError {
     #[error("`{0}` is absolute; use a path relative to the working directory")]
     Absolute(String),
     #[error("`{0}` escapes its directory with `..`")]
-    Climbs(String),
+    EscapesDirectory(String),
     #[error("`{0}` contains a NUL byte")]
     Nul(String),
     #[error("`{0}` is not a valid file name")]
@@ -35,7 +35,7 @@ pub fn check_name(name: &str) -> Result<(), NameError> {
         return Err(NameError::Nul(escaped(name)));
     }
     if name == ".." {
-        return Err(NameError::Climbs(escaped(name)));
+        return Err(NameError::EscapesDirectory(escaped(name)));
     }
     if name.is_empty() || name == "." || name.contains('/') {
         return Err(NameError::NotAName(escaped(name)));
@@ -65,7 +65,9 @@ impl RelPath {
         for part in text.split('/').filter(|part| !part.is_empty() && *part != ".") {
             match check_name(part) {
                 Ok(()) => path = path.join(part)?,
-                Err(NameError::Climbs(_)) => return Err(NameError::Climbs(escaped(text))),
+                Err(NameError::EscapesDirectory(_)) => {
+                    return Err(NameError::EscapesDirectory(escaped(text)));
+                }
                 Err(NameError::Nul(_)) => return Err(NameError::Nul(escaped(text))),
                 Err(error) => return Err(error),
             }

@@ -64,7 +64,7 @@ pub fn encode_dir(
         let refs: Vec<_> = parts.iter().map(Chunk::reference).collect();
         chunks.extend(parts);
         out = vec![INDIRECT];
-        write_content(&ContentRef::of(&refs, chunks)?, &mut out);
+        write_content(&ContentRef::from_parts(&refs, chunks)?, &mut out);
     }
 
     let node = Chunk::new(out.into());

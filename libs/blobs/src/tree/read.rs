@@ -23,7 +23,7 @@ pub fn read_tree<S: ChunkSource>(
 ) -> Result<Tree, S::Error> {
     let mut walk = TreeWalk::new(root, limits);
     loop {
-        let needed_ids = walk.needs();
+        let needed_ids = walk.needed_chunks();
         if needed_ids.is_empty() {
             return Ok(walk.finish());
         }
@@ -44,7 +44,7 @@ pub fn read_file<S: ChunkSource>(
 ) -> Result<Vec<u8>, S::Error> {
     if file.size > bytes_max {
         return Err(TreeError::TooLarge {
-            what: "bytes per file read into memory",
+            unit: "bytes per file read into memory",
             limit: bytes_max,
         }
         .into());
@@ -55,7 +55,7 @@ pub fn read_file<S: ChunkSource>(
         let chunk = source.chunk(&part.id)?;
         if chunk.len() != part.len as usize {
             let reason = "length does not match the chunk list";
-            return Err(TreeError::Malformed { node: part.id, why: reason }.into());
+            return Err(TreeError::Malformed { node: part.id, reason }.into());
         }
         out.extend_from_slice(&chunk);
     }
@@ -110,7 +110,7 @@ mod tests {
     impl ChunkSource for MemorySource {
         type Error = TreeError;
         fn chunk(&self, id: &Digest) -> Result<Bytes, TreeError> {
-            self.0.get(id).cloned().ok_or(TreeError::Malformed { node: *id, why: "lost" })
+            self.0.get(id).cloned().ok_or(TreeError::Malformed { node: *id, reason: "lost" })
         }
     }
 
@@ -215,8 +215,8 @@ mod tests {
     fn a12_a_sparse_petabyte_is_refused() {
         let one = ChunkRef { id: Digest::of(b"x"), len: u32::MAX };
         let mut lists = Vec::new();
-        let content =
-            ContentRef::of(&vec![one; FAN_OUT * 64], &mut lists).expect("it fits the lists");
+        let content = ContentRef::from_parts(&vec![one; FAN_OUT * 64], &mut lists)
+            .expect("it fits the lists");
         let kind = crate::tree::DirEntryKind::File { executable: false, content };
         let entry = crate::tree::DirEntry { name: "sparse".into(), kind };
         let root = crate::tree::encode_dir(&[entry], &mut lists).expect("encodes");
@@ -224,7 +224,7 @@ mod tests {
         memory.add(lists);
         assert!(matches!(
             Tree::walk(&memory, root, TreeLimits::default()),
-            Err(TreeError::TooLarge { what: "bytes", .. })
+            Err(TreeError::TooLarge { unit: "bytes", .. })
         ));
     }
 

@@ -153,7 +153,7 @@ impl TreeWalk {
     }
 
     /// Returns the distinct chunks needed for the next round. Empty when the walk is complete.
-    pub fn needs(&self) -> Vec<Digest> {
+    pub fn needed_chunks(&self) -> Vec<Digest> {
         let mut ids = BTreeSet::new();
         for fetch in &self.pending {
             match fetch {
@@ -168,7 +168,7 @@ impl TreeWalk {
         ids.into_iter().collect()
     }
 
-    /// Supplies the chunks that [`Self::needs`] returned. The caller must have verified them.
+    /// Supplies the chunks that [`Self::needed_chunks`] returned. The caller must have verified them.
     pub fn supply_chunks(&mut self, chunks: &HashMap<Digest, Bytes>) -> Result<(), TreeError> {
         self.tree.nodes.extend(chunks.keys());
         for fetch in std::mem::take(&mut self.pending) {
@@ -224,7 +224,7 @@ impl TreeWalk {
     ) -> Result<(), TreeError> {
         if depth > self.limits.depth {
             let limit = self.limits.depth as u64;
-            return Err(TreeError::TooLarge { what: "nested directories", limit });
+            return Err(TreeError::TooLarge { unit: "nested directories", limit });
         }
         self.count_entries(entries.len() as u64)?;
 
@@ -236,7 +236,7 @@ impl TreeWalk {
             }
             if self.path_bytes > self.limits.path_bytes {
                 let limit = self.limits.path_bytes;
-                return Err(TreeError::TooLarge { what: "bytes of total path length", limit });
+                return Err(TreeError::TooLarge { unit: "bytes of total path length", limit });
             }
 
             match entry.kind {
@@ -249,7 +249,7 @@ impl TreeWalk {
                     self.bytes = self.bytes.saturating_add(content.size);
                     if self.bytes > self.limits.bytes {
                         let limit = self.limits.bytes;
-                        return Err(TreeError::TooLarge { what: "bytes", limit });
+                        return Err(TreeError::TooLarge { unit: "bytes", limit });
                     }
                     self.request_content(ContentOwner::File { path, executable }, content)?;
                 }
@@ -268,7 +268,7 @@ impl TreeWalk {
             && content.size > DIR_BYTES_MAX
         {
             return Err(TreeError::TooLarge {
-                what: "bytes per directory node",
+                unit: "bytes per directory node",
                 limit: DIR_BYTES_MAX,
             });
         }
@@ -330,14 +330,14 @@ impl TreeWalk {
         self.entries = self.entries.saturating_add(count);
         if self.entries > self.limits.entries {
             let limit = self.limits.entries;
-            return Err(TreeError::TooLarge { what: "files, directories and chunks", limit });
+            return Err(TreeError::TooLarge { unit: "files, directories and chunks", limit });
         }
         Ok(())
     }
 }
 
 pub(super) fn malformed(node: Digest) -> impl Fn(&'static str) -> TreeError {
-    move |reason| TreeError::Malformed { node, why: reason }
+    move |reason| TreeError::Malformed { node, reason }
 }
 
 fn supplied_chunk(chunks: &HashMap<Digest, Bytes>, id: Digest) -> Result<Bytes, TreeError> {

@@ -12,7 +12,7 @@ use runyard_blobs::{BlobStore, Chunk, StoreError};
 use runyard_types::{Digest, ProjectName};
 
 fn share(dir: &Path, peer: u64) -> BlobStore {
-    BlobStore::share(dir, peer).expect("the store opens")
+    BlobStore::open_shared(dir, peer).expect("the store opens")
 }
 
 fn chunk(seed: u64, len: usize) -> Chunk {
@@ -55,16 +55,16 @@ fn other_coordinators_see_small_chunks_once_they_are_packed() {
     writes.take_over(1).expect("takes over");
     let (small, later) = (chunk(1, 900), chunk(2, 800));
     writes.put_chunks(&project(), vec![small.clone()]).expect("is durable");
-    reads.look().expect("looks");
+    reads.index_new_packs().expect("looks");
     let unseen = reads.read_chunk(&project(), &small.id);
     assert!(matches!(unseen, Err(StoreError::NotFound(_))), "it waits for others: {unseen:?}");
-    writes.settle(&project()).expect("makes a pack of it");
-    writes.settle(&project()).expect("there is nothing left to do");
-    reads.look().expect("looks");
+    writes.flush_journal(&project()).expect("makes a pack of it");
+    writes.flush_journal(&project()).expect("there is nothing left to do");
+    reads.index_new_packs().expect("looks");
     assert_has(&reads, [&small]);
     writes.put_chunks(&project(), vec![later.clone()]).expect("is durable");
     assert_has(&writes, [&small, &later]);
-    assert!(is_fenced(reads.settle(&project())), "it does not write");
+    assert!(is_fenced(reads.flush_journal(&project())), "it does not write");
 }
 
 #[test]
@@ -78,13 +78,13 @@ fn f12_fenced_writer_acknowledges_nothing_and_successor_has_all_data() {
     begin(&old, &pack_of(std::slice::from_ref(&packed)))
         .and_then(|it| it.finish())
         .expect("is whole");
-    old.ac_put(&project(), &Digest::of(b"key"), b"old").expect("puts");
+    old.put_action(&project(), &Digest::of(b"key"), b"old").expect("puts");
     let half = pack_of(&[chunk(4, 70_000)]);
     let half_sent = begin(&old, &half).expect("takes the bytes");
     // The old writer stalls and another takes over.
     new.take_over(4).expect("takes over");
     assert_has(&new, [&small, &packed]);
-    assert_eq!(new.ac_get(&project(), &Digest::of(b"key")), Some(b"old".to_vec()));
+    assert_eq!(new.get_action(&project(), &Digest::of(b"key")), Some(b"old".to_vec()));
     assert_eq!(new.pack_status(&project(), half.id).expect("answers").received_bytes, 0);
     new.put_chunks(&project(), vec![late.clone()]).expect("is durable");
     // The old writer wakes up.
@@ -93,8 +93,8 @@ fn f12_fenced_writer_acknowledges_nothing_and_successor_has_all_data() {
         assert!(is_fenced(old.put_chunks(&project(), vec![chunk.clone()])), "new or known");
     }
     assert!(is_fenced(begin(&old, &half).and_then(|it| it.finish())));
-    assert!(is_fenced(old.part_file(&project(), half.id)));
-    assert!(is_fenced(old.ac_put(&project(), &Digest::of(b"key"), b"stale")));
+    assert!(is_fenced(old.partial_upload_file(&project(), half.id)));
+    assert!(is_fenced(old.put_action(&project(), &Digest::of(b"key"), b"stale")));
     assert!(is_fenced(
         old.put_chunks(&ProjectName::new("other").expect("a name"), vec![late.clone()])
     ));
@@ -119,7 +119,7 @@ fn follower_sees_leader_packs_and_resigned_writer_is_fenced() {
         let chunks = [chunk(seed, 3_000), chunk(100 + seed, 10)];
         let upload = begin(&leader, &pack_of(&chunks)).expect("takes the bytes");
         upload.finish().expect("is whole");
-        follower.look().expect("looks");
+        follower.index_new_packs().expect("looks");
         assert_has(&follower, &chunks);
     }
     assert!(follower.find_missing(&project(), &[chunk(3, 3_000).id]).is_empty());
@@ -205,8 +205,8 @@ fn corrupt_pack_in_shared_store_is_kept_until_uploaded_again() {
     let path = dir.path().join(format!("projects/default/packs/{}.pack", pack.id));
     let whole = fs_err::read(&path).expect("reads");
     fs_err::write(&path, &whole[..2_000]).expect("writes");
-    two.look().expect("looks");
-    two.look().expect("looks again");
+    two.index_new_packs().expect("looks");
+    two.index_new_packs().expect("looks again");
     assert_eq!(two.chunk_count(&project()), 0);
     // The writer receives the pack again while the follower still considers it corrupt.
     fs_err::write(&path, &whole).expect("writes");
@@ -226,24 +226,24 @@ fn f12_empty_mount_point_is_not_treated_as_new_shared_store() {
     let root = tempfile::tempdir().expect("a directory");
     let [dir, aside] = ["shared", "aside"].map(|name| root.path().join(name));
     let (one, two) = (share(&dir, 1), share(&dir, 2));
-    one.reach().expect("nobody has written yet");
+    one.check_reachable().expect("nobody has written yet");
     one.take_over(1).expect("takes over");
     one.put_chunks(&project(), vec![chunk(1, 900)]).expect("is durable");
     for store in [&one, &two] {
-        store.reach().expect("it is there");
+        store.check_reachable().expect("it is there");
     }
     // Simulate an unmounted file system.
     fs_err::rename(&dir, &aside).expect("renames");
     fs_err::create_dir(&dir).expect("creates");
     one.resign(1);
     for store in [&one, &two] {
-        store.reach().expect_err("it is gone");
+        store.check_reachable().expect_err("it is gone");
         store.take_over(2).expect_err("nothing can be taken over");
     }
     assert!(files(&dir).is_empty(), "nothing is written there");
     fs_err::remove_dir_all(&dir).expect("removes");
     fs_err::rename(&aside, &dir).expect("renames");
-    two.reach().expect("it is back");
+    two.check_reachable().expect("it is back");
     two.take_over(2).expect("takes over");
     assert_has(&two, [&chunk(1, 900)]);
 }
@@ -260,8 +260,8 @@ fn f12_leader_creates_no_project_in_unmounted_store_directory() {
     let (new, small, packed) =
         (ProjectName::new("new").expect("a name"), chunk(2, 900), pack_of(&[chunk(3, 40_000)]));
     assert!(is_fenced(store.put_chunks(&new, vec![small.clone()])));
-    assert!(is_fenced(store.part_file(&new, packed.id)));
-    assert!(is_fenced(store.ac_put(&new, &Digest::of(b"key"), b"value")));
+    assert!(is_fenced(store.partial_upload_file(&new, packed.id)));
+    assert!(is_fenced(store.put_action(&new, &Digest::of(b"key"), b"value")));
     // Not even a directory is created, which would make the next attempt consider itself the
     // writer.
     assert_eq!(fs_err::read_dir(&dir).expect("lists").count(), 0);
@@ -345,7 +345,7 @@ proptest! {
                     continue;
                 }
                 Act::Look(who) => {
-                    stores[who].look().expect("looks");
+                    stores[who].index_new_packs().expect("looks");
                     continue;
                 }
                 Act::Restart(who) => {

@@ -428,24 +428,24 @@ fn action_cache_evicts_least_recently_used_and_survives_restart() {
     let store = BlobStore::open_with(dir.path(), options).expect("opens");
     let key = |n: u8| Digest::of(&[n]);
     for n in 0..3 {
-        store.ac_put(&project(), &key(n), &[n; 1_000]).expect("puts");
+        store.put_action(&project(), &key(n), &[n; 1_000]).expect("puts");
     }
-    assert_eq!(store.ac_get(&project(), &key(0)), Some(vec![0; 1_000]));
-    store.ac_put(&project(), &key(3), &[3; 1_000]).expect("puts");
-    assert_eq!(store.ac_get(&project(), &key(1)), None, "the least recently used went");
-    assert_eq!(store.ac_get(&project(), &key(0)), Some(vec![0; 1_000]));
-    store.ac_put(&project(), &key(3), &[4; 1_000]).expect("replaces");
-    assert!(store.ac_put(&project(), &key(4), &vec![0; 2 << 20]).is_err());
+    assert_eq!(store.get_action(&project(), &key(0)), Some(vec![0; 1_000]));
+    store.put_action(&project(), &key(3), &[3; 1_000]).expect("puts");
+    assert_eq!(store.get_action(&project(), &key(1)), None, "the least recently used went");
+    assert_eq!(store.get_action(&project(), &key(0)), Some(vec![0; 1_000]));
+    store.put_action(&project(), &key(3), &[4; 1_000]).expect("replaces");
+    assert!(store.put_action(&project(), &key(4), &vec![0; 2 << 20]).is_err());
     drop(store);
     let store = open(dir.path());
-    assert_eq!(store.ac_get(&project(), &key(3)), Some(vec![4; 1_000]));
+    assert_eq!(store.get_action(&project(), &key(3)), Some(vec![4; 1_000]));
     for file in fs_err::read_dir(dir.path().join("projects/default/actions")).expect("lists") {
         let path = file.expect("lists").path();
         let mut bytes = fs_err::read(&path).expect("reads");
         bytes[500] ^= 1;
         fs_err::write(&path, bytes).expect("writes");
     }
-    assert_eq!(store.ac_get(&project(), &key(3)), None, "a damaged one is a miss");
+    assert_eq!(store.get_action(&project(), &key(3)), None, "a damaged one is a miss");
 }
 
 #[test]

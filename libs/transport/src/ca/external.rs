@@ -35,27 +35,27 @@ pub enum ExternalCaError {
     #[error(
         "the private key does not match any of the certificates; include the CA's own certificate"
     )]
-    OtherKey,
+    KeyMismatch,
     #[error(
-        "`{subject}` is not a CA: {lacks}; use a CA certificate, or have your CA issue an intermediate CA"
+        "`{subject}` is not a CA: {reason}; use a CA certificate, or have your CA issue an intermediate CA"
     )]
-    NoAuthority { subject: String, lacks: &'static str },
+    NotACa { subject: String, reason: &'static str },
     #[error(
         "`{subject}` expires at {until}, but must be valid for at least 90 more days; renew it first"
     )]
-    Ends { subject: String, until: String },
+    ExpiresSoon { subject: String, until: String },
     #[error("`{subject}` is not valid until {from}; check this host's clock")]
-    Begins { subject: String, from: String },
+    NotYetValid { subject: String, from: String },
     #[error(
         "the chain lacks the certificate of `{issuer}`, the issuer of `{subject}`; provide the full chain, \
          or omit the other certificates"
     )]
     Chain { subject: String, issuer: String },
     #[error(
-        "`{subject}` allows {allowed} intermediate CAs below it, but the chain has {below}; use a CA that \
+        "`{subject}` allows {allowed} intermediate CAs below it, but the chain has {depth}; use a CA that \
          it signed directly, or reissue it with a longer path length"
     )]
-    PathLength { subject: String, allowed: u32, below: u32 },
+    PathLength { subject: String, allowed: u32, depth: u32 },
     #[error(
         "the subject `{subject}` has attributes that cannot be re-encoded, such as two of the same type; \
          issue an intermediate CA whose subject has only a common name"
@@ -83,7 +83,11 @@ impl Ca {
     /// # Errors
     ///
     /// Fails if the CA is not usable for a cluster.
-    pub fn given(certificates: &str, key: &str, now: SystemTime) -> Result<Self, ExternalCaError> {
+    pub fn from_external_pem(
+        certificates: &str,
+        key: &str,
+        now: SystemTime,
+    ) -> Result<Self, ExternalCaError> {
         let key = read_key(key)?;
         let mut remaining =
             pem::certificates(certificates).map_err(ExternalCaError::Certificates)?;
@@ -101,7 +105,7 @@ impl Ca {
             None if remaining.is_empty() => {
                 return Err(ExternalCaError::Certificates(PemError::Missing("CERTIFICATE")));
             }
-            None => return Err(ExternalCaError::OtherKey),
+            None => return Err(ExternalCaError::KeyMismatch),
         };
 
         let chain = order_chain(ca_certificate, remaining)?;
@@ -110,7 +114,7 @@ impl Ca {
         }
 
         let mut issuers = chain.into_iter();
-        let ca_certificate = issuers.next().ok_or(ExternalCaError::OtherKey)?;
+        let ca_certificate = issuers.next().ok_or(ExternalCaError::KeyMismatch)?;
         let name = subject(&ca_certificate);
         let mut ca = Self::assemble(ca_certificate, key).map_err(|error| match error {
             CaError::Unusable(_) => ExternalCaError::Name { subject: name },
@@ -243,26 +247,32 @@ fn check_ca_certificate(
         certificate.basic_constraints().ok().flatten().map(|extension| extension.value);
     let Some(constraints) = constraints.filter(|extension| extension.ca) else {
         let reason = "its basic constraints do not include `CA:TRUE`";
-        return Err(ExternalCaError::NoAuthority { subject, lacks: reason });
+        return Err(ExternalCaError::NotACa { subject, reason });
     };
     if let Ok(Some(usage)) = certificate.key_usage()
         && !usage.value.key_cert_sign()
     {
         let reason = "its key usage does not include `keyCertSign`";
-        return Err(ExternalCaError::NoAuthority { subject, lacks: reason });
+        return Err(ExternalCaError::NotACa { subject, reason });
     }
     if let Some(allowed) = constraints.path_len_constraint.filter(|allowed| *allowed < depth) {
-        return Err(ExternalCaError::PathLength { subject, allowed, below: depth });
+        return Err(ExternalCaError::PathLength { subject, allowed, depth });
     }
 
     let validity = certificate.validity();
     let unix_seconds =
         |time: SystemTime| i64::try_from(since_epoch(time).as_secs()).unwrap_or(i64::MAX);
     if validity.not_before.timestamp() > unix_seconds(now) {
-        return Err(ExternalCaError::Begins { subject, from: validity.not_before.to_string() });
+        return Err(ExternalCaError::NotYetValid {
+            subject,
+            from: validity.not_before.to_string(),
+        });
     }
     if validity.not_after.timestamp() < unix_seconds(now + REMAINING_VALIDITY_MIN) {
-        return Err(ExternalCaError::Ends { subject, until: validity.not_after.to_string() });
+        return Err(ExternalCaError::ExpiresSoon {
+            subject,
+            until: validity.not_after.to_string(),
+        });
     }
     Ok(())
 }
@@ -298,13 +308,13 @@ mod tests {
 
     #[track_caller]
     fn refused((certificates, key): (String, String)) -> String {
-        Ca::given(&certificates, &key, now()).expect_err("it will not do").to_string()
+        Ca::from_external_pem(&certificates, &key, now()).expect_err("it will not do").to_string()
     }
 
     #[test]
     fn unsuitable_external_ca_is_rejected_with_reason() {
         let (certificate, key) = root(|_| {});
-        let ca = Ca::given(&certificate, &key, now()).expect("it will do");
+        let ca = Ca::from_external_pem(&certificate, &key, now()).expect("it will do");
         assert!(ca.issuers.is_empty() && ca.permits("gpu.example", now()));
         let no_ca = refused(root(|params| params.is_ca = IsCa::ExplicitNoCa));
         assert!(no_ca.contains("CN=root") && no_ca.contains("CA:TRUE"), "{no_ca}");
@@ -339,7 +349,7 @@ mod tests {
         let all = refused(root(only(&["example.org"])));
         assert!(all.contains("name constraints") && all.contains("`runyard`"), "{all}");
         let (certificate, key) = root(only(&["example.org", "runyard"]));
-        let ca = Ca::given(&certificate, &key, now()).expect("it will do");
+        let ca = Ca::from_external_pem(&certificate, &key, now()).expect("it will do");
         let permits = |host| ca.permits(host, now());
         assert!(permits("gpu.example.org") && permits("10.0.0.7"));
         assert!(!permits("gpu.example.com") && !permits("localhost"));
@@ -367,7 +377,7 @@ mod tests {
             parts.iter().map(|part| all[*part].as_str()).collect::<String>()
         };
         let key = own_key.serialize_pem();
-        let given = |chain: &str| Ca::given(chain, &key, now());
+        let given = |chain: &str| Ca::from_external_pem(chain, &key, now());
         let ca = given(&chain(1, &[1, 0])).expect("the topmost may be missing");
         assert_eq!(ca.issuers.len(), 1);
         let again = Ca::from_pem(&ca.to_pem(), ca.key_der()).expect("as it was stored");

@@ -42,14 +42,14 @@ impl AuthInterceptor {
 
     /// Allows stale reads, so that requests are served even when there is no leader.
     #[must_use]
-    pub fn stale(self) -> Self {
+    pub fn with_stale_reads(self) -> Self {
         Self { allows_stale_reads: true, ..self }
     }
 
     /// Adds an idempotency key, so that all requests count as retries of one operation that is
     /// executed once.
     #[must_use]
-    pub fn keyed(self) -> Self {
+    pub fn with_idempotency_key(self) -> Self {
         Self { key: Some(RequestKey::generate()), ..self }
     }
 }

@@ -52,7 +52,7 @@ async fn dial(dialer: &Arc<Dialer>) -> Result<DialledConnection, DialError> {
     loop {
         let (sender, receiver) = oneshot::channel();
         task::spawn("dial", dial_and_hold(dialer.clone(), sender));
-        let weak_slot = receiver.await.map_err(|_| DialError::BrokenOff)?;
+        let weak_slot = receiver.await.map_err(|_| DialError::Aborted)?;
         let unexpired = weak_slot
             .upgrade()
             .and_then(|slot| slot.lock().unwrap_or_else(PoisonError::into_inner).take());

@@ -46,13 +46,13 @@ pub enum DialError {
         "{address} belongs to a different cluster: its CA pin is {presented}, expected {expected}; nothing \
          was sent to it. Check the address and where the token came from"
     )]
-    OtherGroup { address: String, expected: String, presented: String },
+    WrongCluster { address: String, expected: String, presented: String },
     /// The server's certificate is expired or not yet valid by the local clock. Nothing was sent.
     #[error(
-        "{address} presented a certificate that is valid {when}, but the local time is {now}; nothing was \
+        "{address} presented a certificate that is valid {validity}, but the local time is {now}; nothing was \
          sent to it"
     )]
-    Clock { address: String, when: String, now: String },
+    Clock { address: String, validity: String, now: String },
     /// The server's certificate was rejected for another reason. Nothing was sent.
     #[error("{address} presented an untrusted certificate; nothing was sent to it")]
     Certificate {
@@ -75,10 +75,10 @@ pub enum DialError {
     Http(#[source] tonic::transport::Error),
     /// The dial task ended without a result, because of shutdown or a panic.
     #[error("the connection attempt was aborted")]
-    BrokenOff,
+    Aborted,
     /// All addresses failed.
     #[error("cannot reach any coordinator: {}", join_errors(errors))]
-    All { errors: Vec<DialError> },
+    AllFailed { errors: Vec<DialError> },
 }
 
 fn join_errors(errors: &[DialError]) -> String {
@@ -244,7 +244,7 @@ impl Dialer {
             Some(only) if errors.is_empty() => Err(only),
             Some(last) => {
                 errors.push(last);
-                Err(DialError::All { errors })
+                Err(DialError::AllFailed { errors })
             }
         }
     }
@@ -415,15 +415,15 @@ fn untrusted_certificate_error(address: String, reason: &CertificateError) -> Di
     match reason {
         CertificateError::NotValidYetContext { time, not_before } => {
             let validity = format!("from {}", format_time(*not_before));
-            return DialError::Clock { address, when: validity, now: format_time(*time) };
+            return DialError::Clock { address, validity, now: format_time(*time) };
         }
         CertificateError::ExpiredContext { time, not_after } => {
             let validity = format!("until {}", format_time(*not_after));
-            return DialError::Clock { address, when: validity, now: format_time(*time) };
+            return DialError::Clock { address, validity, now: format_time(*time) };
         }
         CertificateError::Other(other) => {
             if let Some(PinMismatch { expected, presented }) = other.0.downcast_ref() {
-                return DialError::OtherGroup {
+                return DialError::WrongCluster {
                     address,
                     expected: expected.to_string(),
                     presented: presented.clone(),

@@ -111,18 +111,18 @@ impl ClusterTarget {
     }
 
     /// Adds fallback addresses to this target and all its clones. Malformed ones are ignored.
-    pub fn learn(&self, addresses: &[String]) {
+    pub fn add_addresses(&self, addresses: &[String]) {
         self.dialer
             .add_addresses(addresses.iter().filter_map(|text| DialAddress::parse(text).ok()));
     }
 
     /// Returns the pins of the trusted CAs.
-    pub fn trusted(&self) -> Vec<CaPin> {
+    pub fn trusted_pins(&self) -> Vec<CaPin> {
         self.verifier.trusted_pins()
     }
 
     /// Replaces the trusted CAs of this target and all its clones.
-    pub fn trust(&self, authorities: Vec<CertificateDer<'static>>) {
+    pub fn replace_trusted_cas(&self, authorities: Vec<CertificateDer<'static>>) {
         self.verifier.replace(TrustAnchor::Any(authorities));
     }
 
@@ -131,14 +131,14 @@ impl ClusterTarget {
     ///
     /// # Errors
     /// Fails if the target has no client certificate, or the identity cannot be used.
-    pub fn show(&self, identity: &AgentIdentity) -> Result<(), DialError> {
+    pub fn replace_identity(&self, identity: &AgentIdentity) -> Result<(), DialError> {
         let client_cert = self.client_cert.as_ref().ok_or_else(|| {
             DialError::Identity(rustls::Error::General(
                 "the target has no client certificate".into(),
             ))
         })?;
         client_cert.replace(identity.chain(), identity.key()).map_err(DialError::Identity)?;
-        self.trust(identity.authorities().to_vec());
+        self.replace_trusted_cas(identity.authorities().to_vec());
         Ok(())
     }
 

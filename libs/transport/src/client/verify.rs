@@ -55,7 +55,10 @@ impl ClusterCertVerifier {
 
     pub(super) fn trusted_pins(&self) -> Vec<CaPin> {
         let pins = |authorities: &[CertificateDer<'_>]| {
-            authorities.iter().filter_map(|authority| CaPin::of(authority).ok()).collect()
+            authorities
+                .iter()
+                .filter_map(|authority| CaPin::from_certificate(authority).ok())
+                .collect()
         };
         match &*self.trust.read().unwrap_or_else(PoisonError::into_inner) {
             TrustAnchor::Ca(ca) => pins(std::slice::from_ref(ca)),
@@ -85,7 +88,7 @@ impl ClusterCertVerifier {
 
 fn describe_presented_pin(chain: &[CertificateDer<'_>]) -> String {
     // The cluster's CA comes first, followed by its issuers, if any.
-    match chain.first().map(CaPin::of) {
+    match chain.first().map(CaPin::from_certificate) {
         Some(Ok(pin)) => pin.to_string(),
         Some(Err(_)) => "unreadable".into(),
         None => "missing".into(),
@@ -117,7 +120,9 @@ impl ServerCertVerifier for ClusterCertVerifier {
             ocsp_response,
             now,
         )?;
-        if self.peers_only && !matches!(CertRole::of(end_entity), Ok(CertRole::Peer(_))) {
+        if self.peers_only
+            && !matches!(CertRole::from_certificate(end_entity), Ok(CertRole::Peer(_)))
+        {
             return Err(Error::InvalidCertificate(CertificateError::InvalidPurpose));
         }
         Ok(verified)

@@ -50,13 +50,13 @@ pub struct ConnectInfo {
 
 impl ConnectInfo {
     /// Returns the connection of `request`, or `None` if it did not come through a `TlsListener`.
-    pub fn of<T>(request: &tonic::Request<T>) -> Option<&Self> {
+    pub fn from_request<T>(request: &tonic::Request<T>) -> Option<&Self> {
         request.extensions().get()
     }
 
     /// Returns whether the client certificate has expired at `now_ms`, in milliseconds since the
     /// Unix epoch. A connection may outlive its certificate.
-    pub fn is_over(&self, now_ms: u64) -> bool {
+    pub fn is_certificate_expired(&self, now_ms: u64) -> bool {
         self.not_after_ms.is_some_and(|end| now_ms > end)
     }
 }
@@ -134,8 +134,8 @@ impl TlsConn {
 /// Extracts the client's identity from a certificate that the handshake has verified.
 fn identity_of(leaf: &CertificateDer<'_>, now: UnixTime) -> io::Result<ClientIdentity> {
     let invalid = |message: &'static str| io::Error::new(io::ErrorKind::InvalidData, message);
-    let role =
-        CertRole::of(leaf).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    let role = CertRole::from_certificate(leaf)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let parsed = ParsedCertificate::try_from(leaf)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let fingerprint = Digest::of(&parsed.subject_public_key_info());

@@ -42,7 +42,7 @@ pub struct FairPermit<K: Eq + Hash = IpAddr> {
 impl FairLimiter {
     /// Acquires a permit for a client at `ip`. Returns `None` if its address (its /64 for IPv6) has
     /// used its share, or no permits are free.
-    pub fn enter(self: &Arc<Self>, ip: IpAddr) -> Option<FairPermit> {
+    pub fn try_acquire_for_ip(self: &Arc<Self>, ip: IpAddr) -> Option<FairPermit> {
         self.try_acquire_for_owner(network_of(ip))
     }
 }
@@ -108,15 +108,15 @@ mod tests {
     fn a38_fair_limiter_rejects_newcomers_when_full_and_frees_dropped_permits() {
         let limiter = FairLimiter::new(2, 3);
         let ip = |text: &str| text.parse::<IpAddr>().expect("an address");
-        let first = limiter.enter(ip("10.0.0.1")).expect("room");
-        let _second = limiter.enter(ip("::ffff:10.0.0.1")).expect("room");
-        assert!(limiter.enter(ip("10.0.0.1")).is_none(), "its address has its two");
-        let third = limiter.enter(ip("10.0.0.2")).expect("room for another address");
-        assert!(limiter.enter(ip("10.0.0.3")).is_none(), "all three are taken");
+        let first = limiter.try_acquire_for_ip(ip("10.0.0.1")).expect("room");
+        let _second = limiter.try_acquire_for_ip(ip("::ffff:10.0.0.1")).expect("room");
+        assert!(limiter.try_acquire_for_ip(ip("10.0.0.1")).is_none(), "its address has its two");
+        let third = limiter.try_acquire_for_ip(ip("10.0.0.2")).expect("room for another address");
+        assert!(limiter.try_acquire_for_ip(ip("10.0.0.3")).is_none(), "all three are taken");
         drop((first, third));
         assert_eq!(limiter.lock().by_owner.len(), 1, "an address without connections is forgotten");
-        let _again = limiter.enter(ip("10.0.0.1")).expect("its place came back");
-        assert!(limiter.enter(ip("10.0.0.1")).is_none());
+        let _again = limiter.try_acquire_for_ip(ip("10.0.0.1")).expect("its place came back");
+        assert!(limiter.try_acquire_for_ip(ip("10.0.0.1")).is_none());
     }
 
     /// Acquires as many permits as `owner` can get.

@@ -39,7 +39,7 @@ const USE_HTTPS_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: te
 pub enum ListenError {
     /// The port is in use by another process.
     #[error("{addr} is already in use by another process; stop it or choose another port")]
-    Taken { addr: SocketAddr },
+    AddressInUse { addr: SocketAddr },
     /// Binding the address failed for another reason.
     #[error("cannot listen on {addr}")]
     Bind {
@@ -116,7 +116,13 @@ pub async fn listen(
     audience: Audience,
     identity: &TlsIdentity,
 ) -> Result<TlsListener, ListenError> {
-    listen_with_limits(addr, audience, identity, ListenerLimits::of(descriptor_limit())).await
+    listen_with_limits(
+        addr,
+        audience,
+        identity,
+        ListenerLimits::for_descriptor_limit(descriptor_limit()),
+    )
+    .await
 }
 
 /// Listens on `addr` like `listen`, but with explicit connection limits.
@@ -128,7 +134,7 @@ pub async fn listen_with_limits(
 ) -> Result<TlsListener, ListenError> {
     let configs = Arc::new(ListenerTlsConfigs::new(audience, identity)?);
     let bind_error = |source: io::Error| match source.kind() {
-        io::ErrorKind::AddrInUse => ListenError::Taken { addr },
+        io::ErrorKind::AddrInUse => ListenError::AddressInUse { addr },
         _ => ListenError::Bind { addr, source },
     };
     let tcp = TcpListener::bind(addr).await.map_err(bind_error)?;
@@ -153,7 +159,7 @@ impl TlsListener {
     }
 
     /// Returns a handle for replacing the certificate and draining clients.
-    pub fn reloader(&self) -> ListenerControl {
+    pub fn control(&self) -> ListenerControl {
         self.control.clone()
     }
 
@@ -250,7 +256,7 @@ impl AcceptQueue {
     async fn receive(&self, mut conn: TlsConn, slot: HandshakePermit) {
         let ip = conn.info().peer_addr.ip();
         if conn.info().identity == ClientIdentity::Anonymous {
-            let Some(permit) = self.anonymous_limiter.enter(ip) else {
+            let Some(permit) = self.anonymous_limiter.try_acquire_for_ip(ip) else {
                 self.record_rejected_connection(ip);
                 tokio::select! {
                     // Both branches close the connection.

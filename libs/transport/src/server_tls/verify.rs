@@ -80,7 +80,7 @@ impl ClientCertVerifier for RoleVerifier {
             result => result?,
         };
 
-        let role = CertRole::of(end_entity).map_err(|error| {
+        let role = CertRole::from_certificate(end_entity).map_err(|error| {
             Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
         })?;
         if self.accepts_role(&role) {
@@ -117,7 +117,7 @@ impl ClientCertVerifier for RoleVerifier {
 pub(super) fn certificate_validity_period(
     certificate: &CertificateDer<'_>,
 ) -> Option<(UnixTime, UnixTime)> {
-    let validity = CertValidity::of(certificate).ok()?;
+    let validity = CertValidity::from_certificate(certificate).ok()?;
     let unix_time = |ms| UnixTime::since_unix_epoch(Duration::from_millis(ms));
     Some((unix_time(validity.not_before_ms), unix_time(validity.not_after_ms)))
 }

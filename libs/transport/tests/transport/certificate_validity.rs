@@ -124,7 +124,8 @@ async fn f42_two_cas_overlap_without_a_gap() {
     let now = SystemTime::now();
     let next = Ca::create("test", now).expect("a CA");
     let both = vec![group.ca.certificate().clone(), next.certificate().clone()];
-    let trusting = |agent: AgentIdentity| agent.trusting(both.clone()).expect("certificates");
+    let trusting =
+        |agent: AgentIdentity| agent.with_trusted_cas(both.clone()).expect("certificates");
     let behind = group.agent("behind");
     let old = trusting(group.agent("old"));
     let new = trusting(crate::common::agent_of(&next, "new", now));

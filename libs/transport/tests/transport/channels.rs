@@ -95,8 +95,8 @@ async fn f12_learned_address_is_shared_by_all_target_clones_for_failover() {
     let heartbeats = target.clone().connect_timeout(Duration::from_secs(9));
     assert!(heartbeats.connect().await.is_err());
     let learned = [dead.clone(), "no address".into(), group.addr.to_string()];
-    target.learn(&learned);
-    target.learn(&learned);
+    target.add_addresses(&learned);
+    target.add_addresses(&learned);
     assert_eq!(target.addresses(), [dead, group.addr.to_string()]);
     let channel = heartbeats.connect().await.expect("the second answers");
     assert_eq!(who(channel).await.expect("answered"), "anonymous");

@@ -41,7 +41,8 @@ struct WhoAmI;
 #[tonic::async_trait]
 impl Enrol for WhoAmI {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let info = ConnectInfo::of(&request).expect("the connection came by the listener");
+        let info =
+            ConnectInfo::from_request(&request).expect("the connection came by the listener");
         let caller = match &info.identity {
             ClientIdentity::Anonymous => "anonymous".to_string(),
             ClientIdentity::Agent { node, .. } => format!("agent {node}"),
@@ -81,7 +82,7 @@ impl Group {
     pub(crate) async fn with(ca: Ca, audience: Audience, identity: &TlsIdentity) -> Self {
         let any = "127.0.0.1:0".parse().expect("an address");
         let listener = listen(any, audience, identity).await.expect("a free port");
-        let (addr, reloader) = (listener.local_addr(), listener.reloader());
+        let (addr, reloader) = (listener.local_addr(), listener.control());
         let service = EnrolServer::new(WhoAmI).max_decoding_message_size(limits::MESSAGE_BYTES_MAX);
         task::spawn(
             "test-server",

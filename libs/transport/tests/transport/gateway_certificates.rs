@@ -22,5 +22,5 @@ fn gateway_certificate_has_no_role_and_no_name_of_a_coordinator() {
         assert!(matches!(sign(host), Err(CaError::Name(_))), "{host}");
     }
     let chain = sign("runyard.example.com").expect("signed");
-    assert!(CertRole::of(&certificate_from_pem(&chain).expect("PEM")).is_err());
+    assert!(CertRole::from_certificate(&certificate_from_pem(&chain).expect("PEM")).is_err());
 }

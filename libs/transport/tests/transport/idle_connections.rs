@@ -47,7 +47,7 @@ async fn idle(stream: TlsStream<TcpStream>) -> Option<SendRequest<Full<Bytes>>> 
 
 #[tokio::test]
 async fn a38_user_connection_flood_leaves_capacity_for_agents_and_frees_permits() {
-    let room = limits::ListenerLimits::of(raise_descriptor_limit());
+    let room = limits::ListenerLimits::for_descriptor_limit(raise_descriptor_limit());
     let group = Group::start().await;
     let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
         .expect("a target");

@@ -70,7 +70,7 @@ async fn a19_another_ca_is_refused_before_anything_is_sent() {
     let identity = evil().issue_server(&[], SystemTime::now()).expect("issued");
     let (addr, finished) = in_the_middle(identity).await;
     let error = fetch_ca(&[addr.to_string()], mine.pin()).await.expect_err("refused");
-    assert!(matches!(error, DialError::OtherGroup { .. }), "{error:?}");
+    assert!(matches!(error, DialError::WrongCluster { .. }), "{error:?}");
     let text = error.to_string();
     assert!(text.contains(&mine.pin().to_string()) && text.contains("nothing was sent"), "{text}");
     assert!(!finished.await.expect("reported"), "the handshake never ended");

@@ -23,7 +23,7 @@ async fn f42_renewed_certificate_is_presented_by_all_target_clones() {
         Duration::from_secs(60),
     );
     let renewed = expired.with_certificate(signed.expect("signed").certificate).expect("it fits");
-    target.show(&renewed).expect("shown");
+    target.replace_identity(&renewed).expect("shown");
     assert_eq!(who(clone.lazy()).await.expect("answered"), "agent gpu-7");
     assert_eq!(who(open).await.expect("answered"), "expired agent gpu-7", "as it was opened");
     let patient = target.connect_timeout(Duration::from_secs(9));
@@ -31,5 +31,5 @@ async fn f42_renewed_certificate_is_presented_by_all_target_clones() {
 
     let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
         .expect("a target");
-    user.show(&renewed).expect_err("a user shows no certificate");
+    user.replace_identity(&renewed).expect_err("a user shows no certificate");
 }

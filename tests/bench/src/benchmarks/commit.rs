@@ -75,8 +75,13 @@ fn commits(dir: &Path, window: usize) -> Result<f64, BenchError> {
     let (group, peer) = (ClusterId(1), PeerId(1));
     let config = RaftConfig::new(dir.to_owned(), group, peer);
     let segment_bytes = config.segment_bytes;
-    let founding =
-        BootstrapConfig { group, peer, generation: 1, voters: vec![peer], segment_bytes };
+    let founding = BootstrapConfig {
+        cluster_id: group,
+        peer,
+        generation: 1,
+        voters: vec![peer],
+        segment_bytes,
+    };
     runyard_consensus::init(dir, &OsDisk, &founding)?;
     let handle = runyard_consensus::start(config, Arc::new(OsDisk), CounterMachine(0))?;
     if !handle.wait_ready(Duration::from_secs(10)) {

@@ -260,15 +260,7 @@ fn a43_test_only_features_are_not_enabled_by_default() {
         for dependency in package["dependencies"].as_array().expect("dependencies") {
             let asked = dependency["features"].as_array().into_iter().flatten();
             let bad: Vec<_> = asked.filter(|one| FOR_TESTS.iter().any(|bad| *one == bad)).collect();
-            let is_allowed = package["name"] == "runyard-simulation" && bad == ["planted-bugs"];
-            assert!(
-                bad.is_empty() || is_allowed,
-                "{} of {}: {bad:?}",
-                dependency["name"],
-                package["name"]
-            );
-            // A dependency on the simulation would enable its features too.
-            assert_ne!(dependency["name"], "runyard-simulation", "of {}", package["name"]);
+            assert!(bad.is_empty(), "{} of {}: {bad:?}", dependency["name"], package["name"]);
         }
     }
     assert!(FOR_TESTS.iter().all(|name| known.contains(*name)), "{known:?}");

@@ -168,7 +168,7 @@ impl ChampionCheck {
             return;
         }
 
-        let left = change.old_deployment.and_then(|old| old.leaving);
+        let left = change.old_deployment.and_then(|old| old.rolling_back_from);
         let restored = seen.restored(change).filter(|good| Some(good.number) != left);
         if restored.is_some_and(|good| good.spec.model_root != bad.spec.model_root)
             && deployment.name.as_str() == PRODUCTION
@@ -179,7 +179,7 @@ impl ChampionCheck {
         }
 
         let successor = restored.or(incumbent(deployment));
-        let successors = deployment.current().iter().filter(|other| match successor {
+        let successors = deployment.current_revisions().iter().filter(|other| match successor {
             Some(successor) => successor.number == other.number,
             None => ledger.revision(deployment, other).has_served,
         });

@@ -127,9 +127,10 @@ impl HoldCheck {
         else {
             return Ok(());
         };
-        let mut earlier = old.current().iter().filter(|other| other.number <= change.new.number);
+        let mut earlier =
+            old.current_revisions().iter().filter(|other| other.number <= change.new.number);
         if rollback.to.is_some()
-            || old.rolling().is_some()
+            || old.rolling_revision().is_some()
             || earlier.clone().any(|other| ledger.revision(old, other).predates_rules)
         {
             return Ok(());
@@ -156,7 +157,7 @@ impl HoldCheck {
         let mut earlier = deployment.revisions.iter().filter(|other| other.number < bad.number);
         let beside = change
             .old_deployment
-            .and_then(|old| old.revision(old.serving.or(old.made_room)?))
+            .and_then(|old| old.revision(old.serving.or(old.stopped_for_capacity)?))
             .filter(|serving| serving.number != bad.number);
         let good = seen
             .restored(change)
@@ -211,7 +212,7 @@ impl HoldCheck {
         {
             let named = rollback.to.and_then(|to| old.revision(to));
             let allowed = if rollback.reason.is_empty() { None } else { named };
-            let undone = old.leaving.and_then(|left| old.revision(left)).filter(|left| {
+            let undone = old.rolling_back_from.and_then(|left| old.revision(left)).filter(|left| {
                 incumbent(new).is_some_and(|now| now.spec.for_restart() == left.spec.for_restart())
             });
             for revision in allowed.into_iter().chain(undone) {

@@ -113,8 +113,8 @@ impl<'a> Observation<'a> {
     /// Returns whether the command has rolled this revision back, even if it still has to serve.
     pub(super) fn is_rolled_back(&self, change: RevisionChange<'a>) -> bool {
         let Some((old, was)) = change.old_deployment.zip(change.old) else { return false };
-        let starts_leaving =
-            change.deployment.leaving == Some(was.number) && old.leaving != Some(was.number);
+        let starts_leaving = change.deployment.rolling_back_from == Some(was.number)
+            && old.rolling_back_from != Some(was.number);
         let is_aborted = was.task.is_some()
             && was.state.is_rolling()
             && matches!(self.command, Command::Rollback(asked) if asked.deployment == old.name);
@@ -171,8 +171,10 @@ impl std::fmt::Display for RevisionChange<'_> {
 
 /// Returns the revision that serves or was stopped for a rollout, unless it is being rolled back.
 pub(super) fn incumbent(deployment: &Deployment) -> Option<&Revision> {
-    let number = deployment.serving.or(deployment.made_room)?;
-    deployment.revision(number).filter(|revision| deployment.leaving != Some(revision.number))
+    let number = deployment.serving.or(deployment.stopped_for_capacity)?;
+    deployment
+        .revision(number)
+        .filter(|revision| deployment.rolling_back_from != Some(revision.number))
 }
 
 pub(super) fn production_in(state: &State) -> Option<&Deployment> {

@@ -121,7 +121,7 @@ fn check_named_target(
     let wanted =
         wanted.ok_or_else(|| format!("rolled back to revision {to}, which never served"))?;
 
-    match deployment.rolling().or_else(|| deployment.revision(deployment.serving?)) {
+    match deployment.rolling_revision().or_else(|| deployment.revision(deployment.serving?)) {
         Some(next) if next.spec.for_restart() == wanted.spec.for_restart() => Ok(()),
         next => Err(format!("a rollback to revision {to} led to {next:?}")),
     }
@@ -133,7 +133,7 @@ fn check_roots(state: &State) -> Result<(), String> {
     state.for_each_blob_ref(|blob| _ = roots.insert(blob.digest));
 
     for deployment in state.deployments.values() {
-        for Revision { number, spec, state, .. } in deployment.current() {
+        for Revision { number, spec, state, .. } in deployment.current_revisions() {
             let mut needed = spec.code_root.iter().chain([&spec.model_root]);
             if (state.is_rolling() || state.has_served()) && needed.any(|it| !roots.contains(it)) {
                 return Err(format!("revision {number} of {} may be collected", deployment.name));

@@ -66,7 +66,8 @@ fn waits_for_person(state: &State, run: &RunName) -> bool {
     let Some(run) = state.run(&ProjectName::default_project(), run) else { return false };
     state.tasks_of(run).filter(|task| !task.state.is_final()).any(|task| {
         let request = task.stage.as_ref().and_then(|stage| run.approvals.get(stage));
-        let mut rollouts = state.deployments.values().filter_map(|deployment| deployment.rolling());
+        let mut rollouts =
+            state.deployments.values().filter_map(|deployment| deployment.rolling_revision());
         let rollout = rollouts.find(|revision| revision.task.as_ref() == Some(&task.key));
 
         request.is_some_and(|request| request.decision.is_none())
@@ -96,7 +97,7 @@ fn restored_release<'a>(
     }
 
     let production = production_in(seen.before)?;
-    (production.current().iter())
+    (production.current_revisions().iter())
         .filter(|revision| matches!(revision.state, RevisionState::Warm | RevisionState::Retired))
         .filter(|revision| ledger.recipe(revision.spec.model_root) == recipe)
         .filter_map(|revision| revision.task.as_ref()?.run())

@@ -24,7 +24,7 @@ pub(crate) fn answer(state: &State, random: &mut SimRng) -> Option<Command> {
     }
 
     for deployment in state.deployments.values() {
-        let progress = deployment.rolling().map(|rolling| &rolling.progress);
+        let progress = deployment.rolling_revision().map(|rolling| &rolling.progress);
         if progress.is_some_and(|progress| progress.paused_by.is_some()) {
             answers.push(control_rollout(deployment, RolloutAction::Resume));
         } else if progress.is_some_and(|progress| progress.awaits_approval)
@@ -46,7 +46,7 @@ fn answer_gate(state: &State, run: &Run, approve: bool) -> Option<Command> {
         approve,
         principal: ADMIN.to_owned(),
         reason: REASON.to_owned(),
-        promote: runyard_leader::promotion(state, run, gate).ok()?,
+        promote: runyard_leader::gate_promotion(state, run, gate).ok()?,
     }))
 }
 
@@ -77,7 +77,9 @@ pub(crate) fn control_rollout(deployment: &Deployment, action: RolloutAction) ->
         project: deployment.project.clone(),
         deployment: deployment.name.clone(),
         action,
-        expected: deployment.rolling().map(|rolling| (rolling.number, rolling.progress.step)),
+        expected: deployment
+            .rolling_revision()
+            .map(|rolling| (rolling.number, rolling.progress.step)),
         expected_version: None,
         principal: ADMIN.to_owned(),
         role: Role::Admin,

@@ -88,7 +88,7 @@ pub(crate) fn poll(
 }
 
 fn handle_push(submission: SubmitRun) -> [Command; 3] {
-    let declaration = TriggerDeclaration::of(&submission.pipeline);
+    let declaration = TriggerDeclaration::from_pipeline(&submission.pipeline);
     let files = declaration.into_iter().map(|found| (PIPELINE_FILE.to_owned(), found)).collect();
     let commit = Some(submission.git.commit.clone());
     let updates = vec![PollUpdate::Head { git_ref: RELEASE_REF.to_owned(), commit }];

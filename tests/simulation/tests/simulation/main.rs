@@ -1,5 +1,6 @@
 //! Tests that run the deterministic simulation.
 
+#[cfg(feature = "planted-bugs")]
 mod planted;
 mod regressions;
 mod seeds;

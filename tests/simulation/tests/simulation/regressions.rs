@@ -20,20 +20,20 @@ fn worker(index: u32) -> WorkerKey {
 #[test]
 fn queued_worker_does_not_start_in_allocation_used_by_its_successor() {
     let mut core = AgentCore::new(DesiredSetVersion::default());
-    core.step(CoreInput::Found(vec![RecoveredWorker {
+    core.step(CoreInput::Recovered(vec![RecoveredWorker {
         key: worker(3),
         step: RecoveredStep::Running,
     }]));
     let wanted = |index: u32, started| DesiredWorker {
         key: worker(index),
-        go: true,
+        may_start: true,
         started,
-        after: Some(worker(index - 1)),
-        holds_ms: None,
+        predecessor: Some(worker(index - 1)),
+        lease_ms: None,
     };
     let at = DesiredSetVersion { generation: 1, index: 1 };
     let workers = vec![wanted(2, false), wanted(3, false)];
-    core.step(CoreInput::Desired(DesiredSet { at, workers, tombstones: Vec::new() }));
+    core.step(CoreInput::Desired(DesiredSet { version: at, workers, tombstones: Vec::new() }));
     let effects = core.step(CoreInput::Prepared { key: worker(2), port: 0 });
     assert!(!effects.contains(&CoreEffect::Start(worker(2))), "{effects:?}");
 }

@@ -47,7 +47,7 @@ impl CapturedSnapshot {
 
         let owner = root.stat(&RelPath::default()).map_err(io_error)?.st_uid;
         for (path, role) in &snapshot.changed {
-            let source = match root.read(&RelPath::parse(path).map_err(io::Error::other)?) {
+            let source = match root.open_file(&RelPath::parse(path).map_err(io::Error::other)?) {
                 Ok(file) => Some(file),
                 Err(FileError::Missing(..)) => None,
                 Err(error) => return Err(io_error(error)),

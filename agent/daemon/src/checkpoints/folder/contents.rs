@@ -57,7 +57,7 @@ pub(super) fn snapshot_contents<'a>(
     }
 
     // A step directory in which no training state has appeared yet has only just been begun.
-    let rules = StateRules::of(scan);
+    let rules = StateRules::from_scan(scan);
     let state = scan.files.iter().filter(|(path, entry)| rules.is_state(path, entry));
     let groups_with_state: BTreeSet<&str> = state.map(|(path, _)| group_of(path)).collect();
     let is_just_started = |dir: &str| {

@@ -93,7 +93,7 @@ impl FolderScanner {
     }
 
     pub(super) fn open(&self) -> Result<RootDir, FileError> {
-        RootDir::open(&self.work)?.below(&self.path)
+        RootDir::open(&self.work)?.open_subdir(&self.path)
     }
 
     /// Scans the directory. `is_running` is asked afterwards whether the stage still runs normally.
@@ -207,7 +207,7 @@ impl FolderScanner {
 
 /// Lists a directory without its temporary entries. Entries may vanish at any time.
 fn list(root: &RootDir, dir: &RelPath) -> io::Result<Vec<(RelPath, Metadata)>> {
-    let opened_dir = match root.below(dir) {
+    let opened_dir = match root.open_subdir(dir) {
         Ok(opened_dir) => opened_dir,
         Err(FileError::Missing(..)) => return Ok(Vec::new()),
         Err(error) => return Err(io::Error::other(error_chain(&error))),
@@ -247,7 +247,7 @@ fn inspect(root: &RootDir, files: &[(RelPath, Metadata)], scan: &mut FolderScan)
                 current.is_file() && FileVersion::of(&current) == entry.version
             })
         };
-        let closed = match root.read(path) {
+        let closed = match root.open_file(path) {
             _ if open_inodes.contains(&(meta.dev(), meta.ino())) => None,
             opened => opened.ok().filter(is_same),
         };

@@ -11,7 +11,7 @@ pub(super) struct StateRules {
 }
 
 impl StateRules {
-    pub(super) fn of(scan: &FolderScan) -> Self {
+    pub(super) fn from_scan(scan: &FolderScan) -> Self {
         let weights = || scan.files.iter().filter(|(_, entry)| entry.role == FileRole::Weights);
         let is_checkpoint = |path: &str| {
             !group_of(path).is_empty()

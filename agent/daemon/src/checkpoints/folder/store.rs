@@ -43,7 +43,7 @@ pub(super) async fn load(
         let _ = std::fs::remove_file(scratch.join(MANIFEST));
         downloader.fetch_tree(&tree, &name, &scratch).await?;
         let bytes = fs_err::read(scratch.join(MANIFEST)).map_err(|source| TransferError::Io {
-            what: "read the checkpoint's manifest",
+            operation: "read the checkpoint's manifest",
             source,
         })?;
         let manifest = serde_json::from_slice(&bytes).map_err(|_| malformed(*root))?;
@@ -135,17 +135,17 @@ pub(super) fn restore_metadata(
     let set_mtime = |file: File, modified_ns: i64| {
         let time = UNIX_EPOCH + Duration::from_nanos(u64::try_from(modified_ns).unwrap_or(0));
         file.set_times(FileTimes::new().set_modified(time))
-            .map_err(|source| TransferError::Io { what: "set a modification time", source })
+            .map_err(|source| TransferError::Io { operation: "set a modification time", source })
     };
     let mut dirs = BTreeMap::new();
     for (path, version) in &manifest.files {
-        set_mtime(root.read(&relative(path)?)?, version.modified_ns)?;
+        set_mtime(root.open_file(&relative(path)?)?, version.modified_ns)?;
         for dir in ancestors(path).skip(1) {
             let newest = dirs.entry(dir).or_insert(0);
             *newest = version.modified_ns.max(*newest);
         }
     }
-    dirs.into_iter().try_for_each(|(dir, ns)| set_mtime(root.dir(&relative(dir)?)?.into(), ns))
+    dirs.into_iter().try_for_each(|(dir, ns)| set_mtime(root.open_dir(&relative(dir)?)?.into(), ns))
 }
 
 /// Validates a path from a manifest, which another node may have written.
@@ -154,7 +154,7 @@ fn relative(path: &str) -> Result<RelPath, TransferError> {
 }
 
 fn malformed(node: Digest) -> TransferError {
-    TreeError::Malformed { node, why: "the checkpoint does not match its manifest" }.into()
+    TreeError::Malformed { node, reason: "the checkpoint does not match its manifest" }.into()
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub(super) struct FolderSnapshot {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct IncompleteSave {
     pub(super) name: String,
-    pub(super) why: String,
+    pub(super) reason: String,
     /// When it was last written to, in Unix ms.
     pub(super) written_ms: u64,
 }
@@ -110,7 +110,7 @@ impl FolderTracker {
 
     /// Learns from a scan. It must see every scan, also those made during an upload.
     pub(super) fn observe(&mut self, scan: &FolderScan) {
-        let rules = StateRules::of(scan);
+        let rules = StateRules::from_scan(scan);
         let mut changed_files: ChangedFiles<'_> = differing_files(scan, &self.seen).collect();
         changed_files.sort_by_key(|(_, entry)| (entry.written_ms, entry.version.modified_ns));
         self.open_for_saves
@@ -160,7 +160,7 @@ impl FolderTracker {
 
     /// Plans a snapshot if a scan shows a new complete checkpoint.
     pub(super) fn plan(&self, scan: &FolderScan, writer: WriterState) -> SnapshotPlan {
-        let rules = StateRules::of(scan);
+        let rules = StateRules::from_scan(scan);
         let mut plan = SnapshotPlan::default();
         let mut patterns = self.saved.patterns.clone();
         // The groups that stay as they were saved, and the newest checkpoint with its time.
@@ -192,7 +192,7 @@ impl FolderTracker {
                 {
                     plan.incomplete = Some(IncompleteSave {
                         name: name.to_owned(),
-                        why: reason,
+                        reason,
                         written_ms: last.written_ms,
                     });
                 }

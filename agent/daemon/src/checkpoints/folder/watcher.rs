@@ -22,10 +22,10 @@ use super::tracker::{FolderSnapshot, FolderTracker, GangPosition, IncompleteSave
 use super::upload::publish;
 use super::verdict::WriterState;
 use crate::checkpoints::CheckpointContext;
-use crate::checkpoints::save_request::{asked, is_terminating};
+use crate::checkpoints::save_request::{is_terminating, requested_save_reason};
 use crate::checkpoints::status;
 use crate::fault::WorkerFailure;
-use crate::state_dir::replace;
+use crate::state_dir::replace_file;
 
 /// The shortest interval between scans. It must resolve saves that are a second apart.
 const SCAN_INTERVAL: Duration = Duration::from_millis(250);
@@ -262,7 +262,7 @@ impl FolderWatcher {
     fn persist(&self, worker_dir: &Path) {
         let written = serde_json::to_vec(&(&self.index, self.tracker.saved()))
             .map_err(std::io::Error::from)
-            .and_then(|bytes| replace(&worker_dir.join(INDEX_FILE), &bytes));
+            .and_then(|bytes| replace_file(&worker_dir.join(INDEX_FILE), &bytes));
         if let Err(error) = written {
             tracing::warn!(folder = %worker_dir.display(), %error, "failed to save checkpoint index");
         }
@@ -282,7 +282,7 @@ impl FolderWatcher {
             now_ms.saturating_sub(*since_ms) >= INCOMPLETE_WARNING_MS
         };
         let overdue = self.incomplete.as_ref().filter(is_overdue).map(|(save, _)| {
-            format!("checkpoint `{}` has not been saved: {}", save.name, save.why)
+            format!("checkpoint `{}` has not been saved: {}", save.name, save.reason)
         });
         let empty = || if is_unwritten { status::nothing_written(ctx) } else { None };
         let warning = self.final_warning().or(overdue).or_else(empty).unwrap_or_default();
@@ -323,7 +323,9 @@ fn writer_state(ctx: &CheckpointContext) -> WriterState {
             Some(0) => WriterState::Finished,
             // A stage that saves on request may exit with any status. An uncaught exception gives
             // 1, and a shell reports a killed child with 128 or more.
-            Some(2..128) if asked(&ctx.worker_dir).is_some() => WriterState::Finished,
+            Some(2..128) if requested_save_reason(&ctx.worker_dir).is_some() => {
+                WriterState::Finished
+            }
             _ => WriterState::Interrupted,
         },
         Ok(Some(_)) => WriterState::Interrupted,

@@ -115,13 +115,13 @@ fn version_1_command_and_explicit_argv_are_not_wrapped() {
     assert_eq!(argv(&one), ["a b", "c'd"]);
     let old = torchrun(1, "true");
     assert_eq!(argv(&old), old.argv.iter().map(OsString::from).collect::<Vec<_>>());
-    assert!(direct(&stage("python", "./train.py")).is_empty());
+    assert!(direct_argv(&stage("python", "./train.py")).is_empty());
 }
 
 #[test]
 fn shell_is_skipped_only_for_commands_without_shell_semantics() {
     let words = |command: &str| {
-        let words = direct(&WorkerSpec { command: command.into(), ..WorkerSpec::default() });
+        let words = direct_argv(&WorkerSpec { command: command.into(), ..WorkerSpec::default() });
         words.iter().map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>()
     };
     assert_eq!(words("/bin/true"), ["/bin/true"]);
@@ -152,9 +152,9 @@ fn shell_is_skipped_only_for_commands_without_shell_semantics() {
         assert_eq!(words(shells), [""; 0], "{shells:?}");
     }
     let own = WorkerSpec { argv: vec!["/bin/true".into()], ..WorkerSpec::default() };
-    assert!(direct(&own).is_empty());
+    assert!(direct_argv(&own).is_empty());
     let ranks = WorkerSpec { command: "/bin/true".into(), per_gpu: true, ..own };
-    assert!(direct(&ranks).is_empty());
+    assert!(direct_argv(&ranks).is_empty());
 }
 
 #[test]

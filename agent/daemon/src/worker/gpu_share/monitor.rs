@@ -121,7 +121,7 @@ fn attribute_sample(
         });
 
     // The driver hides the processes if memory is in use although it lists none.
-    if processes.is_empty() && ctx.devices.left_on(&sample.uuid).is_some() {
+    if processes.is_empty() && ctx.devices.leftover_processes(&sample.uuid).is_some() {
         attribution.used = None;
     }
     attribution
@@ -149,7 +149,7 @@ fn check_worker(
         if used.zip(free).is_some_and(is_crowded) {
             state.crowded_at_ms = Some(sample.at.get());
         }
-        (state.is_over(), state.is_stopping)
+        (state.is_over_limit(), state.is_stopping)
     });
     if is_stopping || job.is_finished() {
         return false;
@@ -181,7 +181,7 @@ pub(in crate::worker) fn own_processes_left(
     job: &WorkerHandle,
     uuid: &str,
 ) -> Option<String> {
-    let (processes, _) = ctx.devices.left_on(uuid)?;
+    let (processes, _) = ctx.devices.leftover_processes(uuid)?;
     let previous_pids = job.with_share(|share| share.pids.clone());
     let shim = job.shim(&ctx.paths).ok().flatten();
     let belongs_to_worker = |pid: &u32| {

@@ -172,7 +172,7 @@ async fn f25_killed_shim_ends_worker_with_error_and_leaves_nothing_behind() {
     let (cause, text) = reason(&done);
     assert_eq!(cause, "error");
     assert!(text.contains("shim lost"), "{text}");
-    assert!(dirs[0].remains().expect("looked").is_empty(), "processes are left");
+    assert!(dirs[0].live_processes().expect("looked").is_empty(), "processes are left");
     assert_eq!(group.sealed(&worker.key, Channel::Log).await, b"x\n");
 }
 

@@ -326,7 +326,7 @@ impl Agent for Fake {
         &self,
         request: Request<Streaming<FromAgent>>,
     ) -> Result<Response<Answers>, Status> {
-        let info = ConnectInfo::of(&request).expect("by the listener");
+        let info = ConnectInfo::from_request(&request).expect("by the listener");
         if !matches!(info.identity, ClientIdentity::Agent { .. }) {
             return Err(Status::unauthenticated("this certificate is over"));
         }
@@ -434,7 +434,7 @@ impl Agent for Fake {
     }
 
     async fn checked(&self, request: Request<CheckReport>) -> Result<Response<CheckDone>, Status> {
-        let by = ConnectInfo::of(&request).expect("by the listener").peer_addr;
+        let by = ConnectInfo::from_request(&request).expect("by the listener").peer_addr;
         if self.heard.with(|inner| *inner.checked_by.entry(by).or_default()) {
             return Err(Status::unavailable("it went to a leader that was lost"));
         }
@@ -494,7 +494,7 @@ impl Agent for Fake {
         &self,
         request: Request<RenewRequest>,
     ) -> Result<Response<JoinResponse>, Status> {
-        let info = ConnectInfo::of(&request).expect("by the listener").clone();
+        let info = ConnectInfo::from_request(&request).expect("by the listener").clone();
         let refused = self.heard.with(|inner| {
             inner.renewals += 1;
             inner.no_renewal.clone()

@@ -7,9 +7,9 @@ fn pcie_totals_continue_when_driver_counters_wrap() {
     let with = |bytes| DriverScenario::of([FakeGpu { pcie_bytes: Some(bytes), ..FakeGpu::new(0) }]);
     let host = Host::new(&with([(1 << 32) - 10, 7]));
     let devices = host.open();
-    devices.look();
+    devices.poll_now();
     host.play(&with([5, 9]));
-    devices.look();
+    devices.poll_now();
     let sample = &devices.samples()[0];
     assert_eq!(sample.pcie_sent, Some(ByteSize((1 << 32) + 5)));
     assert_eq!(sample.pcie_received, Some(ByteSize(9)));

@@ -5,7 +5,7 @@ use super::*;
 /// Returns what has happened to the first device or its node.
 fn state(devices: &DeviceManager) -> &'static str {
     match devices.inventory()[0].health {
-        _ if devices.drains().is_some() => "drained",
+        _ if devices.drain_reason().is_some() => "drained",
         HealthStatus::Faulty(_) => "withheld",
         HealthStatus::Warned(_) => "warned",
         HealthStatus::Busy(_) => "busy",
@@ -37,12 +37,12 @@ fn kernel_log_lines_withhold_devices_according_to_severity() {
     let devices = host.open();
     for (line, (text, expected)) in (1..).zip(cases) {
         host.log_text(line, &text);
-        devices.look();
+        devices.poll_now();
         assert_eq!(state(&devices), expected, "{text}");
         // A reset clears the fault before the next case.
         scene.gpus[0].millijoules = Some(1_000 - line);
         host.play(&scene);
-        devices.look();
+        devices.poll_now();
         assert!(["ok", "warned"].contains(&state(&devices)), "{text}");
     }
     let past = devices.past_errors().expect("a log");
@@ -58,11 +58,14 @@ fn recovery_action_of_driver_withholds_device_until_it_is_none() {
     devices.set_holder(&FakeGpu::new(0).uuid, Some(worker()));
     for (action, expected) in [(1, "withheld"), (2, "drained"), (3, "withheld"), (4, "withheld")] {
         host.play(&with(action));
-        devices.look();
+        devices.poll_now();
         assert_eq!(state(&devices), expected, "{action}");
-        assert_eq!(devices.work(&worker()).expect("it is hit").0, WorkloadImpact::Excused);
+        assert_eq!(
+            devices.workload_impact(&worker()).expect("it is hit").0,
+            WorkloadImpact::Excused
+        );
         host.play(&with(0));
-        devices.look();
+        devices.poll_now();
         assert_eq!(state(&devices), "ok", "{action}");
     }
 }
@@ -80,6 +83,6 @@ fn wrong_results_survive_agent_restart_without_persistence_mode() {
     scene.gpus[0].millijoules = Some(17);
     host.play(&scene);
     let devices = host.open();
-    devices.look();
+    devices.poll_now();
     assert_eq!(state(&devices), "withheld");
 }

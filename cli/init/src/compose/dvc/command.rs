@@ -9,14 +9,14 @@ use super::stage::{DvcImporter, ImportedStage};
 use crate::dvc::{CommandPart, DvcStage, DvcValue, DvcVariable, resolve};
 use crate::options::{OptionType, ScriptOption};
 use crate::python::PyValue;
-use crate::repository::{folder_of, quote_path_for_shell, read_text, within};
+use crate::repository::{folder_of, is_within, quote_path_for_shell, read_text};
 
 /// Programs that run no file of the repository.
 const PLAIN_PROGRAMS: &[&str] =
     &["mkdir", "cp", "mv", "rm", "echo", "cat", "touch", "tar", "unzip", "gzip", "gunzip"];
 
 /// Returns a stage's commands as DVC would run them, one per line.
-pub(super) fn literal(stage: &DvcStage) -> String {
+pub(super) fn command_text(stage: &DvcStage) -> String {
     let render_line =
         |parts: &Vec<CommandPart>| parts.iter().map(CommandPart::literal).collect::<String>();
     stage.commands.iter().map(render_line).collect::<Vec<_>>().join("\n")
@@ -38,7 +38,7 @@ fn is_under(key: &str, outer: &str) -> bool {
 impl DvcImporter<'_> {
     /// Returns the repository's Python files that a stage's commands name or that it depends on.
     pub(super) fn scripts(&self, stage: &DvcStage) -> BTreeSet<String> {
-        let text = literal(stage);
+        let text = command_text(stage);
         let files = &self.repository.files;
         let words: Vec<&str> =
             text.split(|c: char| c.is_whitespace() || "=;&|<>()'\"".contains(c)).collect();
@@ -47,22 +47,22 @@ impl DvcImporter<'_> {
         let modules = words.windows(2).filter(|pair| pair[0] == "-m").filter_map(|pair| {
             let in_stage_folder =
                 resolve(&stage.folder, &format!("{}.py", pair[1].replace('.', "/")));
-            in_stage_folder.filter(|path| files.has(path)).or_else(|| files.module(pair[1]))
+            in_stage_folder.filter(|path| files.has(path)).or_else(|| files.resolve_module(pair[1]))
         });
 
         let candidates = paths.chain(modules).chain(stage.dependencies.iter().cloned());
-        candidates.filter_map(|path| files.script(&path)).collect()
+        candidates.filter_map(|path| files.resolve_script(&path)).collect()
     }
 
     /// Returns whether a stage runs only Python scripts of the repository and plain file commands.
-    pub(super) fn is_transparent(&self, stage: &DvcStage) -> bool {
-        let text = literal(stage);
+    pub(super) fn runs_only_known_programs(&self, stage: &DvcStage) -> bool {
+        let text = command_text(stage);
         let files = &self.repository.files;
         let is_transparent_command = |command: &str| {
             let words = command.split_whitespace().filter(|word| *word != "-u");
             match words.skip_while(|word| word.contains('=')).take(3).collect::<Vec<_>>()[..] {
                 [] => true,
-                ["python" | "python3", "-m", module] => files.module(module).is_some(),
+                ["python" | "python3", "-m", module] => files.resolve_module(module).is_some(),
                 ["python" | "python3", script, ..] => {
                     resolve(&stage.folder, script).is_some_and(|path| files.has(&path))
                 }
@@ -87,7 +87,7 @@ impl DvcImporter<'_> {
         for stage in stages {
             let sources =
                 self.scripts(stage).into_iter().filter_map(|path| read_text(self.root, &path));
-            let command = literal(stage);
+            let command = command_text(stage);
             let source = sources.collect::<String>() + &command;
 
             for variable in variables(stage).filter(|variable| variable.shared) {
@@ -137,8 +137,8 @@ impl DvcImporter<'_> {
         resolve(&stage.folder, text).is_some_and(|path| {
             self.repository.snapshot_contains(&path)
                 || paths.any(|stage_path| {
-                    within(&path, stage_path)
-                        || within(stage_path, &path)
+                    is_within(&path, stage_path)
+                        || is_within(stage_path, &path)
                         || stage_path.split(['/', '.']).any(|word| word == text)
                 })
         })
@@ -151,7 +151,7 @@ impl DvcImporter<'_> {
         let parents = stage.outputs.iter().map(|path| folder_of(path)).chain([&*stage.folder]);
         let missing_folders: BTreeSet<String> = parents
             .filter(|path| !path.is_empty() && !self.repository.files.has_folder(path))
-            .filter(|path| !stage.outputs.iter().any(|output| within(path, output)))
+            .filter(|path| !stage.outputs.iter().any(|output| is_within(path, output)))
             .map(shell_path)
             .collect();
         if !missing_folders.is_empty() {
@@ -199,17 +199,17 @@ impl DvcImporter<'_> {
 
         for (file, key) in copied_variables {
             let text = format!("`{key}` is copied from {file}; change it in both places.");
-            imported.line(&format!("# {}", yaml::comment(&text)));
+            imported.write_line(&format!("# {}", yaml::comment(&text)));
         }
 
         let command = lines.join("\n");
         let fits_block = !command.contains(|c: char| c.is_control() && c != '\n')
             && !command.starts_with([' ', '\n']);
         if command.contains('\n') && fits_block {
-            imported.line("run: |");
-            command.lines().for_each(|line| imported.line(&format!("  {line}")));
+            imported.write_line("run: |");
+            command.lines().for_each(|line| imported.write_line(&format!("  {line}")));
         } else {
-            imported.line(&format!("run: {}", yaml::command(&command)));
+            imported.write_line(&format!("run: {}", yaml::command(&command)));
         }
     }
 }
@@ -247,8 +247,8 @@ fn declare_parameter(
         required: false,
         choices: Vec::new(),
         help: String::new(),
-        switch: false,
-        told: false,
+        is_switch: false,
+        has_documented_value: false,
     })
 }
 

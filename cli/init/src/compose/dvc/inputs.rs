@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::yaml;
 use super::stage::{DvcImporter, ImportedStage};
 use crate::dvc::DvcStage;
-use crate::repository::within;
+use crate::repository::is_within;
 
 /// Maximum number of `file:` inputs for the data in one directory.
 const FILES_MAX: usize = 16;
 
 /// Returns whether `path` is `folder` or inside it. An empty `folder` is the repository.
 fn is_inside(path: &str, folder: &str) -> bool {
-    folder.is_empty() || within(path, folder)
+    folder.is_empty() || is_within(path, folder)
 }
 
 impl DvcImporter<'_> {
@@ -30,9 +30,9 @@ impl DvcImporter<'_> {
         for dependency in stage.dependencies.iter().chain(param_files).collect::<BTreeSet<_>>() {
             let (mut is_produced, mut has_outputs) = (false, false);
             for output in self.outputs.iter().filter(|output| output.stage != index) {
-                let contains_dependency = within(dependency, &output.path);
+                let contains_dependency = is_within(dependency, &output.path);
                 if contains_dependency || is_inside(&output.path, dependency) {
-                    let source = format!("{}.{}", self.names[output.stage], output.name);
+                    let source = format!("{}.{}", self.stage_names[output.stage], output.name);
                     inputs.insert(output.path.clone(), Some(source));
                     is_produced |= contains_dependency;
                     has_outputs = true;
@@ -49,7 +49,7 @@ impl DvcImporter<'_> {
                 BTreeSet::from([dependency.clone()])
             };
             if files.len() > FILES_MAX {
-                imported.gap(&format!(
+                imported.add_gap(&format!(
                     "`{dependency}` holds {} paths that git does not track: move them to their own directory \
                      and declare it as a `file:` input",
                     files.len()
@@ -62,7 +62,7 @@ impl DvcImporter<'_> {
         }
 
         let paths: Vec<String> = inputs.keys().cloned().collect();
-        inputs.retain(|path, _| !paths.iter().any(|outer| outer != path && within(path, outer)));
+        inputs.retain(|path, _| !paths.iter().any(|outer| outer != path && is_within(path, outer)));
 
         let mut lines = Vec::new();
         let mut names = BTreeSet::new();
@@ -74,8 +74,8 @@ impl DvcImporter<'_> {
             lines.push(format!("  {name}: {{ from: {source}, at: {path} }}"));
         }
         if !lines.is_empty() {
-            imported.line("inputs:");
-            lines.iter().for_each(|line| imported.line(line));
+            imported.write_line("inputs:");
+            lines.iter().for_each(|line| imported.write_line(line));
         }
     }
 
@@ -88,11 +88,11 @@ impl DvcImporter<'_> {
                 })
         };
         let ignored = self.repository.ignored.iter().map(|path| path.trim_end_matches('/'));
-        let tracked = self.project.tracked.iter().map(String::as_str);
+        let tracked = self.project.tracked_data.iter().map(String::as_str);
         let overlaps_output = |path: &&str| {
             self.outputs
                 .iter()
-                .any(|output| within(path, &output.path) || within(&output.path, path))
+                .any(|output| is_within(path, &output.path) || is_within(&output.path, path))
         };
 
         tracked
@@ -108,7 +108,7 @@ impl DvcImporter<'_> {
         let is_file =
             full_path.is_file() || self.project.file_outputs.iter().any(|file| file == path);
         if is_file && std::path::Path::new(path).extension().is_none() {
-            imported.gap(&format!(
+            imported.add_gap(&format!(
                 "the file `{path}` has no extension, so it arrives inside a directory of that name: give it \
                  an extension"
             ));
@@ -122,8 +122,8 @@ impl DvcImporter<'_> {
             return;
         }
 
-        let is_tracked = self.project.tracked.iter().any(|data| within(path, data));
-        imported.gap(&if is_tracked {
+        let is_tracked = self.project.tracked_data.iter().any(|data| is_within(path, data));
+        imported.add_gap(&if is_tracked {
             format!("DVC tracks `{path}`, but it is not here: run `dvc pull`")
         } else {
             format!("`{path}` does not exist, and no imported stage writes it: create it")

@@ -8,7 +8,7 @@ use super::command;
 use crate::dvc::{DvcProject, DvcStage, DvcVariable};
 use crate::gap::PipelineGap;
 use crate::options::ScriptOption;
-use crate::repository::{CodeIndex, Repository, read_text, within};
+use crate::repository::{CodeIndex, Repository, is_within, read_text};
 use crate::saving::{self, CheckpointAdvice};
 
 /// A translated stage.
@@ -27,18 +27,18 @@ pub(super) struct ImportedStage {
 }
 
 impl ImportedStage {
-    pub(super) fn line(&mut self, line: &str) {
+    pub(super) fn write_line(&mut self, line: &str) {
         self.body.push(line.to_owned());
     }
 
-    pub(super) fn gap(&mut self, message: &str) {
+    pub(super) fn add_gap(&mut self, message: &str) {
         self.gaps.push(PipelineGap::new(Some(&self.name), message));
     }
 
     /// Comments the stage out because of a validation error.
     pub(super) fn disable(&mut self, error: &str) {
         if std::mem::take(&mut self.enabled) {
-            self.gap(&format!("the stage is commented out: {error}"));
+            self.add_gap(&format!("the stage is commented out: {error}"));
         }
     }
 
@@ -69,7 +69,7 @@ pub(super) struct DvcImporter<'a> {
     pub(super) repository: &'a Repository,
     pub(super) root: &'a Path,
     /// The name of each stage in the pipeline file.
-    pub(super) names: Vec<String>,
+    pub(super) stage_names: Vec<String>,
     pub(super) outputs: Vec<NamedOutput>,
     pub(super) params: Vec<(DvcVariable, ScriptOption)>,
 }
@@ -87,7 +87,7 @@ impl<'a> DvcImporter<'a> {
             let mut taken_output_names = BTreeSet::new();
             for (position, path) in stage.outputs.iter().enumerate() {
                 let is_nested =
-                    stage.outputs.iter().any(|outer| outer != path && within(path, outer));
+                    stage.outputs.iter().any(|outer| outer != path && is_within(path, outer));
                 if !is_nested && !stage.outputs[..position].contains(path) {
                     let name = yaml::allocate_unique_name(path, &mut taken_output_names);
                     outputs.push(NamedOutput { stage: index, name, path: path.clone() });
@@ -95,7 +95,8 @@ impl<'a> DvcImporter<'a> {
             }
         }
 
-        let mut importer = Self { project, repository, root, names, outputs, params: Vec::new() };
+        let mut importer =
+            Self { project, repository, root, stage_names: names, outputs, params: Vec::new() };
         importer.params = importer.choose_params();
         importer
     }
@@ -115,17 +116,17 @@ impl<'a> DvcImporter<'a> {
 
     fn import_stage(&self, index: usize, stage: &DvcStage, code: &CodeIndex) -> ImportedStage {
         let scripts = self.scripts(stage);
-        let command = command::literal(stage);
+        let command = command::command_text(stage);
         let mut imported = ImportedStage {
-            name: self.names[index].clone(),
+            name: self.stage_names[index].clone(),
             enabled: true,
             uses_python: command.contains("python") || !scripts.is_empty(),
             ..ImportedStage::default()
         };
 
-        stage.untranslated.iter().for_each(|message| imported.gap(message));
+        stage.untranslated.iter().for_each(|message| imported.add_gap(message));
         for line in stage.description.iter().flat_map(|text| text.lines()) {
-            imported.line(&format!("# {}", yaml::comment(line)));
+            imported.write_line(&format!("# {}", yaml::comment(line)));
         }
         self.write_command(stage, &mut imported);
         self.write_inputs(index, stage, &mut imported);
@@ -137,15 +138,15 @@ impl<'a> DvcImporter<'a> {
             // The script's paths are relative to its working directory, and `dvc.yaml` may override
             // them. One that is also a declared output is certain.
             let is_declared = |folder: &String| {
-                stage.folder.is_empty() && stage.outputs.iter().any(|path| within(folder, path))
+                stage.folder.is_empty() && stage.outputs.iter().any(|path| is_within(folder, path))
             };
             match advice {
                 Some(CheckpointAdvice { folder: Some(folder), gap }) if is_declared(&folder) => {
-                    imported.line(&format!("checkpoint: {}", yaml::text(&folder)));
-                    gap.iter().for_each(|message| imported.gap(message));
+                    imported.write_line(&format!("checkpoint: {}", yaml::text(&folder)));
+                    gap.iter().for_each(|message| imported.add_gap(message));
                     break;
                 }
-                Some(_) => imported.gap(&format!(
+                Some(_) => imported.add_gap(&format!(
                     "{script} saves checkpoints: to resume after an interruption, declare their directory as \
                      `checkpoint:` and load from it at the start"
                 )),
@@ -157,11 +158,11 @@ impl<'a> DvcImporter<'a> {
         needed_paths.extend(stage.dependencies.iter().cloned());
         needed_paths.extend(stage.file_params.iter().map(|(file, _)| file.clone()));
         if stage.always_changed {
-            imported.line("cache: false");
-        } else if self.is_transparent(stage)
+            imported.write_line("cache: false");
+        } else if self.runs_only_known_programs(stage)
             && let Some(patterns) = code.patterns(&needed_paths, &command)
         {
-            imported.line(&yaml::code(&patterns));
+            imported.write_line(&yaml::code(&patterns));
         }
         imported
     }
@@ -169,13 +170,13 @@ impl<'a> DvcImporter<'a> {
     fn write_outputs(&self, index: usize, imported: &mut ImportedStage) {
         let mut outputs = self.outputs.iter().filter(|output| output.stage == index).peekable();
         if outputs.peek().is_some() {
-            imported.line("outputs:");
+            imported.write_line("outputs:");
         }
 
         for output in outputs {
             let artifact = self.project.artifacts.iter().find(|(path, _)| *path == output.path);
             let (name, path) = (yaml::text(&output.name), yaml::text(&output.path));
-            imported.line(&match artifact.map(|(_, kind)| kind.as_str()) {
+            imported.write_line(&match artifact.map(|(_, kind)| kind.as_str()) {
                 Some(kind @ ("model" | "dataset")) => {
                     format!("  {name}: {{ path: {path}, type: {kind} }}")
                 }

@@ -1,76 +1,78 @@
 //! Generates the `eval` stage: how it receives the model, and where it writes its results.
 
-use super::super::{THREE_LINES, yaml};
+use super::super::{RESULTS_SNIPPET, yaml};
 use super::metric;
 use super::results::{self, ResultsLocation};
-use super::{OUT, PipelineComposer, ResultsFormat};
+use super::{DEFAULT_MODEL_DIR, PipelineComposer, ResultsFormat};
 use crate::repository::Script;
 use crate::role::{OptionRole, role};
 
 impl PipelineComposer<'_> {
-    pub(super) fn eval(&mut self, script: &Script) {
+    pub(super) fn write_eval(&mut self, script: &Script) {
         self.stage = "eval";
         let model_option =
             script.options.iter().find(|option| role(option, false) == OptionRole::Model);
-        let folder = self.model.clone().unwrap_or_else(|| OUT.into());
-        let mut line = self.command(script, false);
+        let folder = self.model_folder.clone().unwrap_or_else(|| DEFAULT_MODEL_DIR.into());
+        let mut line = self.build_command(script, false);
         let mut model_destination = String::new();
         let mut command_prefix = String::new();
         match model_option {
-            Some(option) => line.give(script, option, &self.model_path(script, option, &folder)),
+            Some(option) => {
+                line.pass_option(script, option, &self.model_path(script, option, &folder))
+            }
             // The script hard-codes the model's path, so the model is placed there.
-            None if folder == OUT && !script.mentions(OUT) => {
+            None if folder == DEFAULT_MODEL_DIR && !script.mentions(DEFAULT_MODEL_DIR) => {
                 command_prefix = "cp -r \"$RUNYARD_INPUT_MODEL\"/. . && ".to_owned();
             }
             None => model_destination = folder,
         }
 
-        let ResultsLocation { pattern: results, rows: results_format, make: folder_to_create } =
-            results::handed(script, &mut line);
+        let ResultsLocation { pattern: results, format: results_format, folder_to_create } =
+            results::infer_location(script, &mut line);
         if let Some(folder) = folder_to_create {
             command_prefix.push_str(&format!("mkdir -p {folder} && "));
         }
         let command = format!("{command_prefix}{}", line.text(script));
-        self.rows = results_format;
+        self.results_format = results_format;
 
-        self.line("\n  eval:");
+        self.write_line("\n  eval:");
         let input = match model_destination.as_str() {
             "" => "train.model".to_owned(),
             model_destination => {
                 format!("{{ from: train.model, at: {} }}", yaml::text(model_destination))
             }
         };
-        self.line("    # This stage can also evaluate any other version of the model.");
-        self.line(&format!("    evaluates: {{ model: {input} }}"));
-        self.line(&format!("    run: {}", yaml::command(&command)));
-        self.inputs(script);
+        self.write_line("    # This stage can also evaluate any other version of the model.");
+        self.write_line(&format!("    evaluates: {{ model: {input} }}"));
+        self.write_line(&format!("    run: {}", yaml::command(&command)));
+        self.write_inputs(script);
         self.write_code(script, &command);
 
         if results_format == ResultsFormat::Examples
             && let Some(columns) = metric::column_mapping(script)
         {
-            self.gap(4, &format!("check the guessed columns of the results: {columns}"));
-            self.line("    results:");
+            self.add_gap(4, &format!("check the guessed columns of the results: {columns}"));
+            self.write_line("    results:");
             if let Some(results) = &results {
-                self.line(&format!("      files: {}", yaml::text(results)));
+                self.write_line(&format!("      files: {}", yaml::text(results)));
             }
-            self.line(&format!("      columns: {{ {columns} }}"));
+            self.write_line(&format!("      columns: {{ {columns} }}"));
             return;
         }
 
         match results {
-            Some(results) => self.line(&format!("    results: {}", yaml::text(&results))),
+            Some(results) => self.write_line(&format!("    results: {}", yaml::text(&results))),
             // The script writes to `$RUNYARD_RESULTS`. A stage with `evaluates:` needs no
             // `results:` key for that.
             None if results_format == ResultsFormat::Examples => {}
             None => {
-                self.gap(4, &format!(
+                self.add_gap(4, &format!(
                     "{} does not write per-example results, which a gate needs: add the three lines shown in \
                      runyard.yaml, then uncomment the gate",
                     script.path
                 ));
-                for line in THREE_LINES {
-                    self.line(&format!("    #   {line}"));
+                for line in RESULTS_SNIPPET {
+                    self.write_line(&format!("    #   {line}"));
                 }
             }
         }

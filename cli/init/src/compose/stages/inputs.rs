@@ -6,11 +6,11 @@ use runyard_pipeline::variable_suffix;
 
 use super::super::command::ScriptCommandLine;
 use super::super::{MOUNT_BYTES, yaml};
-use super::{PipelineComposer, is_around, is_file, last};
+use super::{PipelineComposer, is_file, last_component, paths_overlap};
 use crate::options::{OptionType, ScriptOption};
 use crate::paths::is_relative;
 use crate::python::PyValue;
-use crate::repository::{DataPath, MODEL_ENDINGS, MissingData, Script, within};
+use crate::repository::{DataPath, MODEL_EXTENSIONS, MissingData, Script, is_within};
 use crate::role::{OptionRole, is_path_option, role};
 
 impl PipelineComposer<'_> {
@@ -28,11 +28,11 @@ impl PipelineComposer<'_> {
             _ => None,
         };
         let relative_to_folder = |path: &str| match path.strip_prefix(folder) {
-            Some(rest) if within(path, folder) => rest.trim_start_matches('/').to_owned(),
-            _ => last(path).to_owned(),
+            Some(rest) if is_within(path, folder) => rest.trim_start_matches('/').to_owned(),
+            _ => last_component(path).to_owned(),
         };
 
-        let file = match (default, &self.file) {
+        let file = match (default, &self.model_file) {
             _ if takes_folder => None,
             (Some(path), _) if is_file(path) => Some(relative_to_folder(path)),
             (Some(_), None) => None,
@@ -42,7 +42,7 @@ impl PipelineComposer<'_> {
             (None, None) => self.repository.train.as_ref().and_then(|train| {
                 let has_model_extension = |name: &&String| {
                     name.rsplit_once('.')
-                        .is_some_and(|(_, extension)| MODEL_ENDINGS.contains(&extension))
+                        .is_some_and(|(_, extension)| MODEL_EXTENSIONS.contains(&extension))
                 };
                 let candidates =
                     train.writes.iter().chain(&train.literals).filter(|name| is_relative(name));
@@ -62,23 +62,27 @@ impl PipelineComposer<'_> {
 
     /// Builds a command such as `python train.py --lr "$RUNYARD_PARAM_LR" …`, and declares the
     /// parameters it uses.
-    pub(super) fn command(&mut self, script: &Script, writes_model: bool) -> ScriptCommandLine {
+    pub(super) fn build_command(
+        &mut self,
+        script: &Script,
+        writes_model: bool,
+    ) -> ScriptCommandLine {
         let mut line = ScriptCommandLine::new(script);
         let mut switches = Vec::new();
         for option in &script.options {
             match role(option, writes_model) {
                 OptionRole::Value if writes_model && enables_saving(option) => {
-                    line.switch(option);
+                    line.set_switch(option);
                 }
-                OptionRole::Value if option.switch => switches.push(option.flag.clone()),
+                OptionRole::Value if option.is_switch => switches.push(option.flag.clone()),
                 OptionRole::Value => self.pass_as_parameter(script, option, &mut line),
                 OptionRole::Data => self.pass_data_option(script, option, &mut line),
                 OptionRole::Path if option.required => {
                     self.pass_as_parameter(script, option, &mut line)
                 }
-                OptionRole::Path if option.told => {
+                OptionRole::Path if option.has_documented_value => {
                     if let Some(PyValue::Text(path)) = &option.default {
-                        line.give(script, option, path);
+                        line.pass_option(script, option, path);
                     }
                 }
                 OptionRole::Out
@@ -104,18 +108,22 @@ impl PipelineComposer<'_> {
         line: &mut ScriptCommandLine,
     ) {
         // If the default is not a usable literal, leave the option to the script.
-        if !option.required && !yaml::fits(option) {
+        if !option.required && !yaml::has_typed_default(option) {
             return;
         }
         // Only click converts "false" to a boolean.
-        if option.kind == OptionType::Bool && !option.required && !script.has("click") {
+        if option.kind == OptionType::Bool && !option.required && !script.contains("click") {
             return;
         }
         // A parameter used only by a commented-out stage would count as unused.
-        if self.commented {
-            if option.required || option.told {
+        if self.is_commented_out {
+            if option.required || option.has_documented_value {
                 let value = option.default.as_ref().and_then(yaml::scalar);
-                line.give(script, option, &value.unwrap_or_else(|| option.name.to_uppercase()));
+                line.pass_option(
+                    script,
+                    option,
+                    &value.unwrap_or_else(|| option.name.to_uppercase()),
+                );
             }
             return;
         }
@@ -134,7 +142,7 @@ impl PipelineComposer<'_> {
             None => {
                 if option.required && option.default.is_none() {
                     let name = &option.name;
-                    self.pipeline_gap(&format!(
+                    self.add_pipeline_gap(&format!(
                         "the parameter `{name}` has no default: add one, or pass `-p {name}=…` to each run"
                     ));
                 }
@@ -142,7 +150,7 @@ impl PipelineComposer<'_> {
             }
         }
 
-        line.give(script, option, &format!("\"$RUNYARD_PARAM_{variable}\""));
+        line.pass_option(script, option, &format!("\"$RUNYARD_PARAM_{variable}\""));
     }
 
     /// Passes a data option. Inputs are placed where the script expects them, so its own default
@@ -162,14 +170,14 @@ impl PipelineComposer<'_> {
         };
 
         match (&option.default, self.repository.data.first()) {
-            (Some(PyValue::Text(path)), _) if option.told && is_relative(path) => {
-                line.give(script, option, path);
+            (Some(PyValue::Text(path)), _) if option.has_documented_value && is_relative(path) => {
+                line.pass_option(script, option, path);
             }
             (Some(PyValue::Text(path)), _)
                 if is_in_data(path)
                     || !option.required
                         && (path.contains(['/', '.']) || is_path_option(option)) => {}
-            (None, Some(data)) => line.give(script, option, &self.data_path(data, option)),
+            (None, Some(data)) => line.pass_option(script, option, &self.data_path(data, option)),
             (None, None) if option.required => self.pass_as_parameter(script, option, line),
             (Some(_), _) => self.pass_as_parameter(script, option, line),
             (None, None) => {}
@@ -188,14 +196,14 @@ impl PipelineComposer<'_> {
         });
 
         match only_entry {
-            Some(name) if data.folder && wants_file && is_relative(&name) => {
+            Some(name) if data.is_folder && wants_file && is_relative(&name) => {
                 format!("{}/{name}", data.path)
             }
             _ => data.path.clone(),
         }
     }
 
-    pub(super) fn inputs(&mut self, script: &Script) {
+    pub(super) fn write_inputs(&mut self, script: &Script) {
         let data = &self.repository.data;
         let referenced_data: Vec<&DataPath> =
             data.iter().filter(|data| script.references_data_path(&data.path)).collect();
@@ -211,13 +219,17 @@ impl PipelineComposer<'_> {
             Vec::new()
         };
 
-        let prepared: Vec<_> =
-            self.made.iter().filter(|(_, path)| script.mentions(path)).cloned().collect();
-        let written_paths = self.written(script);
-        let missing = self.repository.absent.iter().filter(|missing| {
+        let prepared: Vec<_> = self
+            .prepared_outputs
+            .iter()
+            .filter(|(_, path)| script.mentions(path))
+            .cloned()
+            .collect();
+        let written_paths = self.written_paths(script);
+        let missing = self.repository.missing_data.iter().filter(|missing| {
             script.mentions(&missing.path)
                 && !prepared.iter().any(|(_, path)| *path == missing.path)
-                && !written_paths.iter().any(|path| is_around(path, &missing.path))
+                && !written_paths.iter().any(|path| paths_overlap(path, &missing.path))
         });
         let missing: Vec<_> = missing.collect();
         self.report_missing_data(script, &missing);
@@ -227,17 +239,18 @@ impl PipelineComposer<'_> {
             return;
         }
 
-        self.line(if has_no_inputs { "    # inputs:" } else { "    inputs:" });
+        self.write_line(if has_no_inputs { "    # inputs:" } else { "    inputs:" });
         for (name, path) in &prepared {
-            self.line(&format!(
+            self.write_line(&format!(
                 "      {name}: {{ from: prepare.{name}, at: {} }}",
                 yaml::text(path)
             ));
         }
         for missing in missing {
             let file = serde_json::Value::from(format!("file:{}", missing.path));
-            let (name, destination) = (yaml::name(&missing.path), yaml::text(&missing.path));
-            self.line(&format!("    #   {name}: {{ from: {file}, at: {destination} }}"));
+            let (name, destination) =
+                (yaml::name_from_path(&missing.path), yaml::text(&missing.path));
+            self.write_line(&format!("    #   {name}: {{ from: {file}, at: {destination} }}"));
         }
 
         let mut names: BTreeSet<String> =
@@ -252,10 +265,10 @@ impl PipelineComposer<'_> {
     fn report_missing_data(&mut self, script: &Script, missing: &[&MissingData]) {
         let name = &script.path;
         for MissingData { path, .. } in missing {
-            if !self.commented {
+            if !self.is_commented_out {
                 self.uploads.insert(path.clone());
             }
-            self.gap(4, &format!(
+            self.add_gap(4, &format!(
                 "`{path}` does not exist, but {name} reads it: unless the script downloads it, create it and \
                  uncomment its input"
             ));
@@ -267,7 +280,7 @@ impl PipelineComposer<'_> {
         if !name.contains('/')
             && let Some(path) = script.literals.iter().find(is_outside)
         {
-            self.gap(4, &format!(
+            self.add_gap(4, &format!(
                 "{name} uses `{path}`, which is outside the working directory of a stage: use a path inside \
                  it, with an input if the data must exist"
             ));
@@ -280,29 +293,33 @@ impl PipelineComposer<'_> {
         let file = serde_json::Value::from(format!("file:{}", data.path));
 
         if data.bytes < MOUNT_BYTES {
-            if !self.commented {
+            if !self.is_commented_out {
                 self.uploads.insert(data.path.clone());
             }
-            let link =
-                data.link.as_ref().map(|link| format!(" via a symlink to {}", yaml::comment(link)));
+            let link = data
+                .link_target
+                .as_ref()
+                .map(|link| format!(" via a symlink to {}", yaml::comment(link)));
             let link = link.unwrap_or_default();
-            self.line(&format!(
+            self.write_line(&format!(
                 "      {name}: {{ from: {file}, at: {destination} }}   # {size}{link}; only changes are uploaded"
             ));
             return;
         }
 
-        let host_path = match &data.link {
+        let host_path = match &data.link_target {
             Some(link) => link.clone(),
             None => self.root.join(&data.path).display().to_string(),
         };
         let mount = serde_json::Value::from(format!("mount:{host_path}"));
-        self.line(&format!(
+        self.write_line(&format!(
             "      # Large ({size}), so it is mounted from the host. Each node must allow the path."
         ));
-        self.line(&format!("      # To upload it instead: {{ from: {file}, at: {destination} }}"));
-        self.line(&format!("      {name}: {{ from: {mount}, at: {destination} }}"));
-        self.gap(6, &format!(
+        self.write_line(&format!(
+            "      # To upload it instead: {{ from: {file}, at: {destination} }}"
+        ));
+        self.write_line(&format!("      {name}: {{ from: {mount}, at: {destination} }}"));
+        self.add_gap(6, &format!(
             "`{}` ({size}) is mounted: make it available at the same path on the nodes, or upload it with \
              `file:`",
             data.path
@@ -312,7 +329,7 @@ impl PipelineComposer<'_> {
 
 /// Returns whether an option is a switch such as `--save-model`, without which there is no output.
 fn enables_saving(option: &ScriptOption) -> bool {
-    option.switch
+    option.is_switch
         && option.default != Some(PyValue::Bool(true))
         && matches!(option.name.replace('_', "-").as_str(), "save" | "save-model")
 }

@@ -101,7 +101,7 @@ pub(super) fn choose(repository: &Repository, format: ResultsFormat) -> Option<&
 
     let scripts = || [&repository.train, &repository.eval].into_iter().flatten();
     let is_regression =
-        REGRESSION_MARKERS.iter().any(|marker| scripts().any(|script| script.has(marker)));
+        REGRESSION_MARKERS.iter().any(|marker| scripts().any(|script| script.contains(marker)));
     let derived_metric = if is_regression { "absolute_error" } else { "correct" };
     let has_predictions = TRUTH.column(eval).is_some() && PREDICTION.column(eval).is_some();
     let has_scores = TRUTH.column(eval).is_some() && SCORE.column(eval).is_some();
@@ -130,7 +130,7 @@ pub(super) fn choose(repository: &Repository, format: ResultsFormat) -> Option<&
 
 /// Returns the check of `metric` as one line of YAML. Its bounds are placeholders, because what a
 /// model can achieve depends on the data.
-pub(super) fn check(metric: &str, format: ResultsFormat) -> String {
+pub(super) fn format_check(metric: &str, format: ResultsFormat) -> String {
     let (bound, margin) = match KnownMetric::of(metric) {
         Some(definition) if definition.lower_is_better => ("goal: min, max: 1e9", "0.02"),
         Some(_) => ("min: 0.5", "2pt"),

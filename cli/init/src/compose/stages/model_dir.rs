@@ -1,11 +1,11 @@
 //! Infers where the training script writes its model, and adapts the command so that the model ends
 //! up in one directory.
 
-use super::{OUT, PipelineComposer, is_file, last};
+use super::{DEFAULT_MODEL_DIR, PipelineComposer, is_file, last_component};
 use crate::options::ScriptOption;
 use crate::paths::is_relative;
 use crate::python::{PyValue, calls};
-use crate::repository::{MODEL_ENDINGS, Script};
+use crate::repository::{MODEL_EXTENSIONS, Script};
 use crate::role::{OptionRole, role};
 
 /// Where a script writes its model.
@@ -16,11 +16,11 @@ pub(super) struct ModelLocation {
     /// The file name in that directory, if the model is a single file with a known name.
     pub(super) file: Option<String>,
     /// The option that sets the location, and the value to pass.
-    pub(super) give: Option<(ScriptOption, String)>,
+    pub(super) argument: Option<(ScriptOption, String)>,
     /// Shell text to put before the command.
-    pub(super) before: String,
+    pub(super) command_prefix: String,
     /// Shell text to put after the command.
-    pub(super) after: String,
+    pub(super) command_suffix: String,
 }
 
 impl ModelLocation {
@@ -31,13 +31,13 @@ impl ModelLocation {
         Self {
             folder: Some(folder.into()),
             file: file.map(str::to_owned),
-            before,
+            command_prefix: before,
             ..Self::default()
         }
     }
 
     fn with_argument(mut self, option: &ScriptOption, value: String) -> Self {
-        self.give = Some((option.clone(), value));
+        self.argument = Some((option.clone(), value));
         self
     }
 }
@@ -45,12 +45,12 @@ impl ModelLocation {
 impl PipelineComposer<'_> {
     /// Infers the model's location. Tries an output option, the paths that the script writes, the
     /// paths in its modules and configuration, and finally the path that the evaluation reads.
-    pub(super) fn place(&mut self, script: &Script) -> ModelLocation {
-        let uses_hydra = script.has("hydra.main");
-        if uses_hydra && script.has("HydraConfig") {
+    pub(super) fn infer_model_location(&mut self, script: &Script) -> ModelLocation {
+        let uses_hydra = script.contains("hydra.main");
+        if uses_hydra && script.contains("HydraConfig") {
             return ModelLocation {
-                after: format!(" hydra.run.dir={OUT}"),
-                folder: Some(OUT.into()),
+                command_suffix: format!(" hydra.run.dir={DEFAULT_MODEL_DIR}"),
+                folder: Some(DEFAULT_MODEL_DIR.into()),
                 ..ModelLocation::default()
             };
         }
@@ -63,14 +63,15 @@ impl PipelineComposer<'_> {
         if uses_hydra {
             // Otherwise Hydra may change into a timestamped directory, and the output would go
             // there.
-            location.after = format!(" hydra.run.dir=.{}", location.after);
+            location.command_suffix = format!(" hydra.run.dir=.{}", location.command_suffix);
         }
         location
     }
 
     fn infer_model_location_from_paths(&mut self, script: &Script) -> ModelLocation {
         let is_model = |path: &&String| {
-            path.rsplit_once('.').is_some_and(|(_, extension)| MODEL_ENDINGS.contains(&extension))
+            path.rsplit_once('.')
+                .is_some_and(|(_, extension)| MODEL_EXTENSIONS.contains(&extension))
         };
         let is_not_report = |path: &&String| {
             !["json", "csv", "txt", "png", "log", "md", "html"]
@@ -89,19 +90,21 @@ impl PipelineComposer<'_> {
                     ModelLocation::with_mkdir(folder, is_file(path).then_some(name))
                 }
                 None => ModelLocation {
-                    folder: Some(OUT.into()),
+                    folder: Some(DEFAULT_MODEL_DIR.into()),
                     file: is_file(path).then(|| path.clone()),
-                    after: format!(" && mkdir -p {OUT} && mv {path} {OUT}/"),
+                    command_suffix: format!(
+                        " && mkdir -p {DEFAULT_MODEL_DIR} && mv {path} {DEFAULT_MODEL_DIR}/"
+                    ),
                     ..ModelLocation::default()
                 },
             };
         }
 
         let indirect_write = script
-            .lent
+            .indirect_writes
             .iter()
             .find(is_model)
-            .or_else(|| script.lent.iter().find(is_not_report))
+            .or_else(|| script.indirect_writes.iter().find(is_not_report))
             .cloned();
         let path = match indirect_write {
             Some(path) => path,
@@ -110,7 +113,10 @@ impl PipelineComposer<'_> {
                     return ModelLocation::default();
                 };
                 let name = &script.path;
-                self.gap(4, &format!("check that {name} writes to `{path}`, which {eval} reads"));
+                self.add_gap(
+                    4,
+                    &format!("check that {name} writes to `{path}`, which {eval} reads"),
+                );
                 path
             }
         };
@@ -119,9 +125,11 @@ impl PipelineComposer<'_> {
         match (is_file(path), path.rsplit_once('/')) {
             (true, Some((folder, name))) => ModelLocation::with_mkdir(folder, Some(name)),
             (true, None) => ModelLocation {
-                folder: Some(OUT.into()),
+                folder: Some(DEFAULT_MODEL_DIR.into()),
                 file: Some(path.to_owned()),
-                after: format!(" && mkdir -p {OUT} && mv {path} {OUT}/"),
+                command_suffix: format!(
+                    " && mkdir -p {DEFAULT_MODEL_DIR} && mv {path} {DEFAULT_MODEL_DIR}/"
+                ),
                 ..ModelLocation::default()
             },
             (false, _) => ModelLocation::with_mkdir(path, None),
@@ -133,7 +141,8 @@ impl PipelineComposer<'_> {
     fn model_path_read_by_eval(&self) -> Option<(String, String)> {
         let eval = self.repository.eval.as_ref()?;
         let has_model_extension = |path: &&str| {
-            path.rsplit_once('.').is_some_and(|(_, extension)| MODEL_ENDINGS.contains(&extension))
+            path.rsplit_once('.')
+                .is_some_and(|(_, extension)| MODEL_EXTENSIONS.contains(&extension))
         };
         let default = eval.options.iter().find_map(|option| match &option.default {
             Some(PyValue::Text(path)) if role(option, false) == OptionRole::Model => {
@@ -154,7 +163,7 @@ impl PipelineComposer<'_> {
     }
 
     /// Returns all paths that a script writes, whether hard-coded or as option defaults.
-    pub(super) fn written(&self, script: &Script) -> Vec<String> {
+    pub(super) fn written_paths(&self, script: &Script) -> Vec<String> {
         let options = script.options.iter().filter_map(|option| match &option.default {
             Some(PyValue::Text(path)) if role(option, true) == OptionRole::Out => {
                 Some(path.clone())
@@ -167,7 +176,7 @@ impl PipelineComposer<'_> {
             _ => None,
         });
 
-        let paths = options.chain(script.writes.iter().chain(&script.lent).cloned());
+        let paths = options.chain(script.writes.iter().chain(&script.indirect_writes).cloned());
         paths.map(|path| path.trim_start_matches("./").trim_end_matches('/').to_owned()).collect()
     }
 }
@@ -183,7 +192,7 @@ fn location_from_option(script: &Script, option: &ScriptOption) -> ModelLocation
         || option.help.to_ascii_lowercase().contains(" file");
 
     if has_usable_default && (is_file(default) || wants_file) {
-        let (folder, name) = default.rsplit_once('/').unwrap_or((OUT, default));
+        let (folder, name) = default.rsplit_once('/').unwrap_or((DEFAULT_MODEL_DIR, default));
         return ModelLocation::with_mkdir(folder, Some(name))
             .with_argument(option, format!("{folder}/{name}"));
     }
@@ -193,10 +202,11 @@ fn location_from_option(script: &Script, option: &ScriptOption) -> ModelLocation
     }
     if wants_file {
         let name = format!("model{}", model_extension(script));
-        return ModelLocation::with_mkdir(OUT, Some(&name))
-            .with_argument(option, format!("{OUT}/{name}"));
+        return ModelLocation::with_mkdir(DEFAULT_MODEL_DIR, Some(&name))
+            .with_argument(option, format!("{DEFAULT_MODEL_DIR}/{name}"));
     }
-    ModelLocation::with_mkdir(OUT, None).with_argument(option, OUT.into())
+    ModelLocation::with_mkdir(DEFAULT_MODEL_DIR, None)
+        .with_argument(option, DEFAULT_MODEL_DIR.into())
 }
 
 /// Returns whether the script uses the option's value directly as a file path, as in
@@ -204,7 +214,7 @@ fn location_from_option(script: &Script, option: &ScriptOption) -> ModelLocation
 fn takes_file(script: &Script, option: &ScriptOption) -> bool {
     let variable = option.name.replace('-', "_");
     let is_option_value = |value: &PyValue| match value {
-        PyValue::Code(code) => last(&code.replace('.', "/")) == variable,
+        PyValue::Code(code) => last_component(&code.replace('.', "/")) == variable,
         _ => false,
     };
     calls(&script.text).iter().any(|call| match call.method() {
@@ -222,6 +232,6 @@ fn model_extension(script: &Script) -> &'static str {
         [("joblib", ".joblib"), ("torch", ".pt"), ("keras", ".keras"), ("pickle", ".pkl")];
     extensions
         .iter()
-        .find(|(library, _)| script.has(library))
+        .find(|(library, _)| script.contains(library))
         .map_or("", |(_, extension)| extension)
 }

@@ -2,19 +2,19 @@
 
 use super::super::yaml;
 use super::metric;
-use super::{OUT, PipelineComposer, ResultsFormat, commented};
+use super::{DEFAULT_MODEL_DIR, PipelineComposer, ResultsFormat, comment_out};
 use crate::repository::Script;
 use crate::role::{OptionRole, role};
 
 impl PipelineComposer<'_> {
-    pub(super) fn gate(&mut self) {
+    pub(super) fn write_gate(&mut self) {
         let name = self.name;
         self.stage = "gate";
 
-        let chosen_metric = metric::choose(self.repository, self.rows);
+        let chosen_metric = metric::choose(self.repository, self.results_format);
         let metric = chosen_metric.unwrap_or("accuracy");
-        let checks = metric::check(metric, self.rows);
-        let against = match self.rows {
+        let checks = metric::format_check(metric, self.results_format);
+        let against = match self.results_format {
             ResultsFormat::Flat => String::new(),
             _ => format!("      against: {{ model: {name}@champion, if-none: absolute }}\n"),
         };
@@ -23,18 +23,18 @@ impl PipelineComposer<'_> {
              promote: {{ model: train.model, to: {name}@champion }}\n"
         );
 
-        self.line("\n  # Promotes a model that meets the bounds and is no worse than the champion on the same \
+        self.write_line("\n  # Promotes a model that meets the bounds and is no worse than the champion on the same \
              examples.");
-        self.has_gate = self.rows != ResultsFormat::Nothing && chosen_metric.is_some();
-        match (self.rows, chosen_metric) {
+        self.has_gate = self.results_format != ResultsFormat::Nothing && chosen_metric.is_some();
+        match (self.results_format, chosen_metric) {
             // The evaluation's gap says what to do.
             (ResultsFormat::Nothing, _) => {}
-            (_, None) => self.gap(
+            (_, None) => self.add_gap(
                 2,
                 "cannot determine which metrics the results have: list them with `runyard results check \
                  FILE`, set the check to one of them, then uncomment the gate",
             ),
-            (_, Some(metric)) => self.gap(
+            (_, Some(metric)) => self.add_gap(
                 2,
                 &format!(
                     "the bounds on `{metric}` are placeholders: set the value that a model must reach{}",
@@ -42,18 +42,19 @@ impl PipelineComposer<'_> {
                 ),
             ),
         }
-        self.text.push_str(&if self.has_gate { gate } else { commented(&gate) });
+        self.text.push_str(&if self.has_gate { gate } else { comment_out(&gate) });
     }
 
-    pub(super) fn serve(&mut self, script: &Script) {
+    pub(super) fn write_serve(&mut self, script: &Script) {
         let name = self.name;
         self.stage = "serve";
 
         let has_option =
             |option_role| script.options.iter().any(|option| role(option, false) == option_role);
-        let listens_on_port =
-            script.has("PORT") || script.launch.contains("$PORT") || has_option(OptionRole::Port);
-        let model_prefix = if script.has("RUNYARD_MODEL") || has_option(OptionRole::Model) {
+        let listens_on_port = script.contains("PORT")
+            || script.launch_command.contains("$PORT")
+            || has_option(OptionRole::Port);
+        let model_prefix = if script.contains("RUNYARD_MODEL") || has_option(OptionRole::Model) {
             Some(String::new())
         } else {
             self.copy_model_prefix(script)
@@ -65,15 +66,15 @@ impl PipelineComposer<'_> {
             _ => None,
         };
 
-        self.commented = obstacle.is_some();
-        let mut line = self.command(script, false);
+        self.is_commented_out = obstacle.is_some();
+        let mut line = self.build_command(script, false);
         for option in &script.options {
-            match (role(option, false), &self.model) {
-                (OptionRole::Port, _) => line.give(script, option, "\"$PORT\""),
-                (OptionRole::Host, _) => line.give(script, option, "\"$HOST\""),
+            match (role(option, false), &self.model_folder) {
+                (OptionRole::Port, _) => line.pass_option(script, option, "\"$PORT\""),
+                (OptionRole::Host, _) => line.pass_option(script, option, "\"$HOST\""),
                 (OptionRole::Model, Some(folder)) => {
                     let path = self.model_path(script, option, folder);
-                    line.give(
+                    line.pass_option(
                         script,
                         option,
                         &path.replace("RUNYARD_INPUT_MODEL", "RUNYARD_MODEL"),
@@ -82,7 +83,7 @@ impl PipelineComposer<'_> {
                 _ => {}
             }
         }
-        self.commented = false;
+        self.is_commented_out = false;
 
         let command = format!("{}{}", model_prefix.unwrap_or_default(), line.text(script));
         let block = format!(
@@ -93,27 +94,28 @@ impl PipelineComposer<'_> {
             readiness_path(script).unwrap_or("/")
         );
 
-        self.line("\n  # Serves the champion behind the gateway. Rolls back automatically if the error rate is \
+        self.write_line("\n  # Serves the champion behind the gateway. Rolls back automatically if the error rate is \
              too high.");
         if readiness_path(script).is_none() {
-            self.gap(2, "no health endpoint was found: set `ready:` to a path that answers GET with status 200");
+            self.add_gap(2, "no health endpoint was found: set `ready:` to a path that answers GET with status 200");
         }
         let Some(obstacle) = obstacle else { return self.text.push_str(&block) };
-        self.gap(2, &format!("{} {obstacle}; then uncomment the stage `serve`", script.path));
-        self.text.push_str(&commented(&block));
+        self.add_gap(2, &format!("{} {obstacle}; then uncomment the stage `serve`", script.path));
+        self.text.push_str(&comment_out(&block));
     }
 
     /// Returns a command prefix that copies the model to the path hard-coded in the server script,
     /// or `None` if that path is unknown.
     fn copy_model_prefix(&self, script: &Script) -> Option<String> {
-        let folder = self.model.as_ref()?;
+        let folder = self.model_folder.as_ref()?;
         if script.mentions(folder) {
             return Some(format!("mkdir -p {folder} && cp -r \"$RUNYARD_MODEL\"/. {folder} && "));
         }
 
         let mentions_model_file =
-            self.file.as_ref().is_some_and(|file| script.literals.contains(file));
-        (folder == OUT && mentions_model_file).then(|| "cp -r \"$RUNYARD_MODEL\"/. . && ".into())
+            self.model_file.as_ref().is_some_and(|file| script.literals.contains(file));
+        (folder == DEFAULT_MODEL_DIR && mentions_model_file)
+            .then(|| "cp -r \"$RUNYARD_MODEL\"/. . && ".into())
     }
 }
 

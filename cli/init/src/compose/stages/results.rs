@@ -15,13 +15,13 @@ pub(super) struct ResultsLocation {
     /// The value for `results:`. `None` if the script writes to `$RUNYARD_RESULTS` itself, or
     /// writes nothing.
     pub(super) pattern: Option<String>,
-    pub(super) rows: ResultsFormat,
+    pub(super) format: ResultsFormat,
     /// A directory to create before the script runs.
-    pub(super) make: Option<String>,
+    pub(super) folder_to_create: Option<String>,
 }
 
 /// Infers the results location, and adds the necessary output options to `line`.
-pub(super) fn handed(script: &Script, line: &mut ScriptCommandLine) -> ResultsLocation {
+pub(super) fn infer_location(script: &Script, line: &mut ScriptCommandLine) -> ResultsLocation {
     let output_options: Vec<&ScriptOption> =
         script.options.iter().filter(|option| role(option, false) == OptionRole::Out).collect();
     // Prefer per-example rows to flat metrics: of several output options, choose one that suggests
@@ -37,7 +37,7 @@ pub(super) fn handed(script: &Script, line: &mut ScriptCommandLine) -> ResultsLo
     for other_output in output_options.iter().filter(|option| Some(**option) != results_option) {
         // The other outputs keep the script's default unless they are required.
         if other_output.required {
-            line.give(script, other_output, &guess_file_name(other_output, script));
+            line.pass_option(script, other_output, &guess_file_name(other_output, script));
         }
     }
 
@@ -48,21 +48,35 @@ pub(super) fn handed(script: &Script, line: &mut ScriptCommandLine) -> ResultsLo
     {
         return ResultsLocation {
             pattern: Some(path.clone()),
-            rows: ResultsFormat::Examples,
-            make: None,
+            format: ResultsFormat::Examples,
+            folder_to_create: None,
         };
     }
-    if script.has("RUNYARD_RESULTS") {
-        return ResultsLocation { pattern: None, rows: ResultsFormat::Examples, make: None };
+    if script.contains("RUNYARD_RESULTS") {
+        return ResultsLocation {
+            pattern: None,
+            format: ResultsFormat::Examples,
+            folder_to_create: None,
+        };
     }
     if let Some(path) = mentioned_rows_file(script) {
-        return ResultsLocation { pattern: Some(path), rows: ResultsFormat::Examples, make: None };
+        return ResultsLocation {
+            pattern: Some(path),
+            format: ResultsFormat::Examples,
+            folder_to_create: None,
+        };
     }
     match script.writes.iter().find(|path| path.ends_with(".json")) {
-        Some(path) => {
-            ResultsLocation { pattern: Some(path.clone()), rows: ResultsFormat::Flat, make: None }
-        }
-        None => ResultsLocation { pattern: None, rows: ResultsFormat::Nothing, make: None },
+        Some(path) => ResultsLocation {
+            pattern: Some(path.clone()),
+            format: ResultsFormat::Flat,
+            folder_to_create: None,
+        },
+        None => ResultsLocation {
+            pattern: None,
+            format: ResultsFormat::Nothing,
+            folder_to_create: None,
+        },
     }
 }
 
@@ -85,15 +99,19 @@ fn location_from_option(
     {
         let folder = usable_default.unwrap_or_else(|| "results".into());
         let folder = folder.trim_end_matches('/').to_owned();
-        line.give(script, option, &folder);
+        line.pass_option(script, option, &folder);
         let pattern = Some(format!("{folder}/{name}"));
-        return ResultsLocation { pattern, rows: ResultsFormat::Examples, make: Some(folder) };
+        return ResultsLocation {
+            pattern,
+            format: ResultsFormat::Examples,
+            folder_to_create: Some(folder),
+        };
     }
 
     let value = usable_default.unwrap_or_else(|| {
         if takes_folder { "results".into() } else { guess_file_name(option, script) }
     });
-    line.give(script, option, &value);
+    line.pass_option(script, option, &value);
 
     let folder = value.rsplit_once('/').map(|(folder, _)| folder.to_owned());
     let (pattern, folder_to_create) = if is_file(&value) {
@@ -103,7 +121,7 @@ fn location_from_option(
         (format!("{folder}/*.{}", rows_extension(script)), Some(folder))
     };
     let format = if is_rows_file(&pattern) { ResultsFormat::Examples } else { ResultsFormat::Flat };
-    ResultsLocation { pattern: Some(pattern), rows: format, make: folder_to_create }
+    ResultsLocation { pattern: Some(pattern), format, folder_to_create }
 }
 
 /// Picks a file name for an option without a default.
@@ -117,14 +135,16 @@ fn guess_file_name(option: &ScriptOption, script: &Script) -> String {
 
 /// Guesses the extension of the rows file: `parquet`, `jsonl` or `csv`.
 fn rows_extension(script: &Script) -> &'static str {
-    if (script.has("to_parquet") || script.has("write_parquet")) && !script.has("to_csv") {
+    if (script.contains("to_parquet") || script.contains("write_parquet"))
+        && !script.contains("to_csv")
+    {
         return "parquet";
     }
 
-    let writes_json_lines = script.has("jsonl")
-        || script.has("jsonlines")
-        || script.has("lines=True")
-        || script.has("json.dumps") && !script.has("csv");
+    let writes_json_lines = script.contains("jsonl")
+        || script.contains("jsonlines")
+        || script.contains("lines=True")
+        || script.contains("json.dumps") && !script.contains("csv");
     if writes_json_lines { "jsonl" } else { "csv" }
 }
 

@@ -10,54 +10,54 @@ use crate::repository::Script;
 const ONE_LINE_BYTES_MAX: usize = 100;
 
 impl PipelineComposer<'_> {
-    pub(in crate::compose) fn sweep(&mut self, sweep: &WandbSweep) {
+    pub(in crate::compose) fn write_sweep(&mut self, sweep: &WandbSweep) {
         let script = self.repository.train.as_ref();
         self.stage = "search";
         self.notes.extend(sweep.notes.iter().cloned());
 
-        self.line("  search:");
+        self.write_line("  search:");
         for message in &sweep.gaps {
-            self.gap(4, message);
+            self.add_gap(4, message);
         }
         self.report_wandb_calls(sweep, script);
         self.write_sweep_command(sweep);
         if let Some(script) = script {
-            self.inputs(script);
+            self.write_inputs(script);
         }
 
         let environment = &self.repository.environment;
-        let needs_gpu = environment.gpu
-            || environment.file.is_none() && script.is_some_and(|script| script.has("cuda"));
+        let needs_gpu = environment.uses_gpu
+            || environment.file.is_none() && script.is_some_and(|script| script.contains("cuda"));
         let gpu = if needs_gpu { "gpu: 1, " } else { "" };
-        self.line(&format!("    resources: {{ {gpu}cpu: 1 }}"));
+        self.write_line(&format!("    resources: {{ {gpu}cpu: 1 }}"));
 
-        self.gap(4, "a trial's files are discarded: declare its model under `outputs:` to use `search.best.model`");
-        self.line("    # outputs: { model: { path: out, type: model } }");
-        self.line("    tune:");
+        self.add_gap(4, "a trial's files are discarded: declare its model under `outputs:` to use `search.best.model`");
+        self.write_line("    # outputs: { model: { path: out, type: model } }");
+        self.write_line("    tune:");
         for line in &sweep.tune {
-            self.line(&format!("      {line}"));
+            self.write_line(&format!("      {line}"));
         }
     }
 
     /// Records gaps for what a script expects from the W&B agent and server.
     fn report_wandb_calls(&mut self, sweep: &WandbSweep, script: Option<&Script>) {
         if let (Some(program), None) = (&sweep.program, script) {
-            self.gap(4, &format!(
+            self.add_gap(4, &format!(
                 "cannot read {program} in this directory, so its data was not detected: check its path, and \
                  declare the data under `inputs:`"
             ));
         }
 
-        let script_contains = |word: &str| script.is_some_and(|script| script.has(word));
+        let script_contains = |word: &str| script.is_some_and(|script| script.contains(word));
         if !script_contains("RUNYARD_METRICS") {
-            self.gap(
+            self.add_gap(
                 4,
                 "`wandb.log` does not reach Runyard: also append the metric to the file `$RUNYARD_METRICS` as \
                  JSON lines, such as {\"loss\": 0.1, \"step\": 3}",
             );
         }
         if script.is_none() || script_contains("wandb.config") || script_contains("run.config") {
-            self.gap(
+            self.add_gap(
                 4,
                 "no W&B agent fills in `wandb.config`: the program must take its values from its arguments \
                  or from `$RUNYARD_PARAM_NAME`",
@@ -68,22 +68,22 @@ impl PipelineComposer<'_> {
     fn write_sweep_command(&mut self, sweep: &WandbSweep) {
         let command = sweep.run.join(" ");
         if sweep.run.is_empty() {
-            self.gap(4, "the sweep has no `program` or `command`: put your command in `run:`, and add `args: flags`");
-            self.line("    run: echo \"put your command in runyard.yaml\" >&2 && exit 1");
+            self.add_gap(4, "the sweep has no `program` or `command`: put your command in `run:`, and add `args: flags`");
+            self.write_line("    run: echo \"put your command in runyard.yaml\" >&2 && exit 1");
         } else if command.len() <= ONE_LINE_BYTES_MAX
             || command.contains(|c: char| !c.is_ascii() || c.is_control())
         {
-            self.line(&format!("    run: {}", yaml::command(&command)));
+            self.write_line(&format!("    run: {}", yaml::command(&command)));
         } else {
-            self.line("    run: >-");
+            self.write_line("    run: >-");
             for piece in &sweep.run {
-                self.line(&format!("      {piece}"));
+                self.write_line(&format!("      {piece}"));
             }
         }
 
         match sweep.args {
-            Some(Args::Flags) => self.line("    args: flags"),
-            Some(Args::Hydra) => self.line("    args: hydra"),
+            Some(Args::Flags) => self.write_line("    args: flags"),
+            Some(Args::Hydra) => self.write_line("    args: hydra"),
             None => {}
         }
     }

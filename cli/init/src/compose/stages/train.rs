@@ -2,16 +2,16 @@
 
 use super::super::yaml;
 use super::model_dir::ModelLocation;
-use super::{PipelineComposer, is_around};
-use crate::repository::{Script, within};
+use super::{PipelineComposer, paths_overlap};
+use crate::repository::{Script, is_within};
 use crate::saving::checkpoint_advice;
 
 impl PipelineComposer<'_> {
-    pub(super) fn train(&mut self, script: &Script) {
+    pub(super) fn write_train(&mut self, script: &Script) {
         self.stage = "train";
-        self.line("  train:");
+        self.write_line("  train:");
 
-        let mut location = self.place(script);
+        let mut location = self.infer_model_location(script);
         let conflicting_folder =
             location.folder.clone().filter(|folder| self.is_in_use(script, folder));
         if conflicting_folder.is_some() {
@@ -20,29 +20,31 @@ impl PipelineComposer<'_> {
         // A stage starts without the snapshot's files at its output path, and without empty directories.
         if let Some(folder) =
             location.folder.as_ref().filter(|folder| self.root.join(folder).is_dir())
-            && location.before.is_empty()
+            && location.command_prefix.is_empty()
         {
-            location.before = format!("mkdir -p {folder} && ");
+            location.command_prefix = format!("mkdir -p {folder} && ");
         }
 
-        let mut line = self.command(script, true);
-        if let Some((option, value)) = &location.give {
-            line.give(script, option, value);
+        let mut line = self.build_command(script, true);
+        if let Some((option, value)) = &location.argument {
+            line.pass_option(script, option, value);
         }
-        let command = format!("{}{}{}", location.before, line.text(script), location.after);
-        self.line(&format!("    run: {}", yaml::command(&command)));
+        let command =
+            format!("{}{}{}", location.command_prefix, line.text(script), location.command_suffix);
+        self.write_line(&format!("    run: {}", yaml::command(&command)));
         if script.options.is_empty() {
-            self.notes.push(if script.has("hydra.main") {
+            self.notes.push(if script.contains("hydra.main") {
 "to set Hydra's values with `-p`, declare them under `params:` and add `args: hydra`".into()
 } else { format!("no options were recognised in {}, so it has no parameters", script.path) });
         }
-        self.inputs(script);
+        self.write_inputs(script);
 
         let environment = &self.repository.environment;
-        let needs_gpu = environment.gpu || environment.file.is_none() && script.has("cuda");
+        let needs_gpu =
+            environment.uses_gpu || environment.file.is_none() && script.contains("cuda");
         // One CPU is what each `dev` agent offers on a two-core host. Memory is left unset, because
         // a low guess would kill the stage.
-        self.line(&format!(
+        self.write_line(&format!(
             "    resources: {{ {}cpu: 1 }}",
             if needs_gpu { "gpu: 1, " } else { "" }
         ));
@@ -51,25 +53,25 @@ impl PipelineComposer<'_> {
 
         if let Some(folder) = &location.folder {
             let path = yaml::text(folder);
-            self.line(&format!("    outputs: {{ model: {{ path: {path}, type: model }} }}"));
+            self.write_line(&format!("    outputs: {{ model: {{ path: {path}, type: model }} }}"));
         } else {
             let name = &script.path;
-            self.gap(4, &match conflicting_folder {
+            self.add_gap(4, &match conflicting_folder {
                 Some(folder) => format!(
                     "{name} writes its model to `{folder}`, which also holds code or data, and a stage starts \
                      with its output paths empty: declare the model's own file or directory under `outputs:`"
                 ),
-                None if script.has("hydra.main") => format!(
+                None if script.contains("hydra.main") => format!(
                     "cannot determine where {name} writes its model: declare it under `outputs:`; if it is in \
                      Hydra's run directory, set `hydra.run.dir=out`"
                 ),
                 None => format!("cannot determine where {name} writes its model: declare it under `outputs:`"),
             });
-            self.line("    # outputs: { model: { path: out, type: model } }");
+            self.write_line("    # outputs: { model: { path: out, type: model } }");
         }
 
-        self.model = location.folder;
-        self.file = location.file;
+        self.model_folder = location.folder;
+        self.model_file = location.file;
     }
 
     /// Returns whether `folder` holds code or data that a stage needs at its start.
@@ -78,31 +80,37 @@ impl PipelineComposer<'_> {
         let is_needed = |path: &str| {
             path.ends_with(".py")
                 || script.mentions(path)
-                    && !script.writes.iter().chain(&script.lent).any(|write| write == path)
+                    && !script
+                        .writes
+                        .iter()
+                        .chain(&script.indirect_writes)
+                        .any(|write| write == path)
         };
         let data = repository.data.iter().filter(|data| script.references_data_path(&data.path));
         let is_written =
-            |path: &str| path == folder && !script.reads.iter().any(|read| within(read, path));
-        let mut inputs = data.map(|data| &data.path).chain(self.made.iter().map(|(_, path)| path));
+            |path: &str| path == folder && !script.reads.iter().any(|read| is_within(read, path));
+        let mut inputs =
+            data.map(|data| &data.path).chain(self.prepared_outputs.iter().map(|(_, path)| path));
 
         folder.split('/').all(|part| part == ".")
-            || repository.files.paths().any(|path| within(path, folder) && is_needed(path))
-            || inputs.any(|path| is_around(path, folder) && !is_written(path))
+            || repository.files.paths().any(|path| is_within(path, folder) && is_needed(path))
+            || inputs.any(|path| paths_overlap(path, folder) && !is_written(path))
     }
 
     fn write_checkpoint(&mut self, script: &Script, location: &ModelLocation) {
         let path_arguments =
-            location.give.iter().map(|(option, value)| (option.name.clone(), value.clone()));
+            location.argument.iter().map(|(option, value)| (option.name.clone(), value.clone()));
         let Some(advice) =
             checkpoint_advice(&script.path, &script.text, &path_arguments.collect::<Vec<_>>())
         else {
             return;
         };
 
-        let overlaps_data =
-            |folder: &str| self.repository.data.iter().any(|data| is_around(&data.path, folder));
+        let overlaps_data = |folder: &str| {
+            self.repository.data.iter().any(|data| paths_overlap(&data.path, folder))
+        };
         match advice.folder {
-            Some(folder) if self.is_in_use(script, &folder) || overlaps_data(&folder) => self.gap(
+            Some(folder) if self.is_in_use(script, &folder) || overlaps_data(&folder) => self.add_gap(
                 4,
                 &format!(
                     "`{folder}` holds both checkpoints and code or data: save the checkpoints in a directory \
@@ -110,8 +118,8 @@ impl PipelineComposer<'_> {
                 ),
             ),
             folder => {
-                advice.gap.iter().for_each(|message| self.gap(4, message));
-                folder.iter().for_each(|path| self.line(&format!("    checkpoint: {}", yaml::text(path))));
+                advice.gap.iter().for_each(|message| self.add_gap(4, message));
+                folder.iter().for_each(|path| self.write_line(&format!("    checkpoint: {}", yaml::text(path))));
             }
         }
     }

@@ -15,8 +15,8 @@ use crate::commands::list::IndexedList;
 /// coordinator.
 pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()> {
     if let Some(dir) = dir {
-        let folder = runyard_server::resolve_backup_dir(dir).map_err(super::explain)?;
-        let backups = runyard_server::list(&folder).map_err(super::explain)?;
+        let folder = runyard_server::resolve_backup_dir(dir).map_err(super::backup_error)?;
+        let backups = runyard_server::list(&folder).map_err(super::backup_error)?;
         let items = backups.into_iter().map(v1::BackupFile::from).collect();
         let empty_message = format!("No backups in {}.", folder.path().display());
         return env
@@ -24,7 +24,7 @@ pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()>
             .show(&BackupList { list: IndexedList { index: 0, items }, empty_message });
     }
 
-    let client = env.reader().await?;
+    let client = env.read_only_client().await?;
     let read = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.list_backups(v1::ListBackupsRequest {}).await }
@@ -126,7 +126,7 @@ impl Printable for BackupList {
 
     fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
-            Column::whole("SAVED"),
+            Column::untruncated("SAVED"),
             Column::new("AGE"),
             Column::new("SIZE"),
             Column::new("RUNS"),

@@ -70,7 +70,7 @@ pub(super) async fn save(
     };
 
     writer.sync_all().context(CliErrorKind::Failed, error_message)?;
-    let summary = runyard_server::verify_backup_file(&partial.0).map_err(super::explain)?;
+    let summary = runyard_server::verify_backup_file(&partial.0).map_err(super::backup_error)?;
 
     let folder = match file.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,

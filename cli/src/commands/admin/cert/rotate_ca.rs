@@ -40,7 +40,7 @@ pub(super) async fn rotate(env: &CommandContext, args: Args) -> Result<()> {
     }
 
     let mut request = v1::RotateAuthorityRequest { finish, force, ..Default::default() };
-    if let Some(external_ca) = external_ca.authority() {
+    if let Some(external_ca) = external_ca.into_external_ca() {
         request.certificates_pem = files::read_text(&external_ca.certificates)?;
         request.key_pem = files::read_secret(&external_ca.key)?;
     }
@@ -68,8 +68,8 @@ pub(super) async fn rotate(env: &CommandContext, args: Args) -> Result<()> {
          users with their next command. Distribute it to browsers, Prometheus and clients that use \
          RUNYARD_CA:",
     );
-    env.printer.next("runyard cert ca");
+    env.printer.suggest_command("runyard cert ca");
     env.printer.note("once they all have it:");
-    env.printer.next("runyard cert rotate --authority --finish");
+    env.printer.suggest_command("runyard cert rotate --authority --finish");
     Ok(())
 }

@@ -15,15 +15,15 @@ pub(super) fn show(env: &CommandContext, invitation: &v1::AddPeerResponse) -> Re
     if env.printer.is_structured_format() {
         let mut value = json_of("AddPeerResponse", invitation)?;
         value["commands"] = commands.iter().map(|line| Value::from(line.as_str())).collect();
-        return env.printer.answer(&value);
+        return env.printer.show_if_structured(&value);
     }
 
     if commands.is_empty() {
         return Ok(());
     }
-    env.printer.data(format!("{}\n", commands.join("\n")).as_bytes())?;
+    env.printer.write_stdout(format!("{}\n", commands.join("\n")).as_bytes())?;
     env.printer.note(&advice(invitation));
-    env.printer.next("runyard cluster status");
+    env.printer.suggest_command("runyard cluster status");
     Ok(())
 }
 

@@ -22,7 +22,7 @@ pub(super) async fn move_to(env: &CommandContext, dir: String) -> Result<ExitOut
         result = follow(env, dir) => result.map(|()| ExitOutcome::OK),
         _ = tokio::signal::ctrl_c() => {
             env.printer.note("the move continues on the coordinator");
-            env.printer.next(&resume_command);
+            env.printer.suggest_command(&resume_command);
             Ok(ExitOutcome::of(CliErrorKind::Interrupted))
         }
     }
@@ -32,7 +32,7 @@ pub(super) async fn move_to(env: &CommandContext, dir: String) -> Result<ExitOut
 async fn follow(env: &CommandContext, dir: String) -> Result<()> {
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
-    let bar = progress.bytes("copying");
+    let bar = progress.byte_bar("copying");
 
     let response = loop {
         let request = retry_for(RESTART_TIMEOUT, || {
@@ -57,7 +57,7 @@ async fn follow(env: &CommandContext, dir: String) -> Result<()> {
     };
     bar.finish();
 
-    env.printer.answer(&json_of("MoveBlobsResponse", &response)?)?;
+    env.printer.show_if_structured(&json_of("MoveBlobsResponse", &response)?)?;
     let MoveBlobsResponse { left: old_location, .. } = response;
     env.printer.note(&format!(
         "the blobs are now in {dir}; every coordinator uses this location from now on"
@@ -68,6 +68,6 @@ async fn follow(env: &CommandContext, dir: String) -> Result<()> {
             "the cluster no longer needs its data in the old {kind} {old_location}"
         ));
     }
-    env.printer.next("runyard cluster add HOST");
+    env.printer.suggest_command("runyard cluster add HOST");
     Ok(())
 }

@@ -49,7 +49,7 @@ fn summarize(status: &v1::StatusResponse) -> ClusterSummary {
         summary.push("run `runyard cluster move-blobs DIR` before adding coordinators".into());
     }
 
-    let mut warnings = troubles(status);
+    let mut warnings = cluster_problems(status);
     match status.blobs_disk.as_ref().map(|disk| disk.state.as_str()) {
         _ if bucket.is_some() => {
             let failing = bucket.filter(|disk| disk.state != "ok");
@@ -66,7 +66,10 @@ fn summarize(status: &v1::StatusResponse) -> ClusterSummary {
 
     warnings.extend(status.peers.iter().filter_map(|peer| rebuild_warning(peer, status.now_ms)));
     warnings.extend(
-        status.ending.iter().map(|cert| format!("{}: {}", ends(cert, status.now_ms), cert.remedy)),
+        status
+            .ending
+            .iter()
+            .map(|cert| format!("{}: {}", describe_expiry(cert, status.now_ms), cert.remedy)),
     );
     for awaited in &status.awaited {
         let v1::AwaitedPeer { host, until_ms, replaces } = awaited;
@@ -96,7 +99,7 @@ fn rebuild_warning(peer: &v1::PeerView, now_ms: u64) -> Option<String> {
 }
 
 /// Returns the cluster-wide problem, if any, followed by the problems of individual coordinators.
-pub(crate) fn troubles(status: &v1::StatusResponse) -> Vec<String> {
+pub(crate) fn cluster_problems(status: &v1::StatusResponse) -> Vec<String> {
     let cluster_problem = Some(&status.trouble).filter(|trouble| !trouble.is_empty()).cloned();
     let unhealthy = status.peers.iter().filter(|peer| !peer.trouble.is_empty());
     cluster_problem
@@ -106,7 +109,7 @@ pub(crate) fn troubles(status: &v1::StatusResponse) -> Vec<String> {
 }
 
 /// Describes which certificate expires or has expired, and when.
-pub(crate) fn ends(ending: &v1::EndingCertificate, now_ms: u64) -> String {
+pub(crate) fn describe_expiry(ending: &v1::EndingCertificate, now_ms: u64) -> String {
     let v1::EndingCertificate { kind, name, until_ms, .. } = ending;
     let subject = match kind.as_str() {
         "authority" => format!("CA certificate {name}"),
@@ -176,7 +179,7 @@ impl Printable for PeerList {
         let clocks_agree = peers.iter().all(|peer| clock_skew_ms(peer) < CLOCK_SKEW_SHOWN_MIN_MS);
 
         let columns = [
-            Column::whole("ID"),
+            Column::untruncated("ID"),
             Column::new("ROLE"),
             Column::wide_if("HEARD", all_reachable),
             Column::wide("ADDRESS"),

@@ -38,7 +38,7 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
         [] => format!("{} has no labels", node.name),
         labels => format!("{} has labels {}", node.name, labels.join(", ")),
     });
-    env.printer.next("runyard nodes ls -o wide");
+    env.printer.suggest_command("runyard nodes ls -o wide");
     Ok(())
 }
 

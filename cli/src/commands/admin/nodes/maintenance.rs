@@ -77,7 +77,7 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
             cancelled.await.map_err(|error| {
                 error.help("`runyard nodes maintenance ls` lists the scheduled windows")
             })?;
-            env.printer.answer(&json!({ "number": number, "cancelled": true }))?;
+            env.printer.show_if_structured(&json!({ "number": number, "cancelled": true }))?;
             env.printer.note(&format!("cancelled maintenance window {number}"));
         }
         None => schedule(client, env, args.plan).await?,
@@ -101,7 +101,10 @@ async fn schedule(client: &Client, env: &CommandContext, args: MaintenanceArgs) 
     let request = v1::PlanMaintenanceRequest {
         node: args.node.unwrap_or_default(),
         label: args.label.unwrap_or_default(),
-        from_ms: parse_start_time(&args.at.unwrap_or_default(), env.printer.look().now_ms)?,
+        from_ms: parse_start_time(
+            &args.at.unwrap_or_default(),
+            env.printer.render_options().now_ms,
+        )?,
         lasts_ms: to_ms(args.lasts),
         lead_ms: to_ms(args.drain_before),
         reason: args.reason,
@@ -115,7 +118,7 @@ async fn schedule(client: &Client, env: &CommandContext, args: MaintenanceArgs) 
     let window = window.await.map_err(super::with_node_list_hint)?;
 
     if env.printer.is_structured_format() {
-        env.printer.answer(&json_of("Maintenance", &window)?)?;
+        env.printer.show_if_structured(&json_of("Maintenance", &window)?)?;
     }
     let repetition = match window.every_ms {
         0 => String::new(),
@@ -129,7 +132,7 @@ async fn schedule(client: &Client, env: &CommandContext, args: MaintenanceArgs) 
         minute(window.until_ms),
         describe_nodes(&window)
     ));
-    env.printer.next(&format!("runyard nodes maintenance cancel {}", window.number));
+    env.printer.suggest_command(&format!("runyard nodes maintenance cancel {}", window.number));
     Ok(())
 }
 
@@ -171,9 +174,9 @@ impl Printable for MaintenanceList {
         let columns = [
             Column::new("NUMBER"),
             Column::new("NODES"),
-            Column::whole("STATE"),
-            Column::whole("FROM"),
-            Column::whole("UNTIL"),
+            Column::untruncated("STATE"),
+            Column::untruncated("FROM"),
+            Column::untruncated("UNTIL"),
             Column::wide_if("EVERY", self.0.items.iter().all(|window| window.every_ms == 0)),
             Column::wide_if(
                 "DRAINED BEFORE",

@@ -188,7 +188,7 @@ async fn start_upgrade(
 
     if args.detach {
         env.printer.show(&UpgradeView(upgrade))?;
-        env.printer.next("runyard nodes upgrade status");
+        env.printer.suggest_command("runyard nodes upgrade status");
         return Ok(ExitOutcome::OK);
     }
     follow(client, env, upgrade).await
@@ -266,7 +266,7 @@ async fn follow(
 
         if upgrade.state != state && upgrade.state == "paused" {
             env.printer.note(&format!("paused: {}", plain(&upgrade.reason)));
-            env.printer.next("runyard nodes upgrade resume");
+            env.printer.suggest_command("runyard nodes upgrade resume");
         }
         state.clone_from(&upgrade.state);
         if !matches!(state.as_str(), "running" | "paused") {
@@ -282,7 +282,7 @@ async fn follow(
             polled = poll => upgrade = polled?,
             _ = &mut interrupted => {
                 env.printer.note("the upgrade continues in the background");
-                env.printer.next("runyard nodes upgrade status");
+                env.printer.suggest_command("runyard nodes upgrade status");
                 return Ok(ExitOutcome::of(CliErrorKind::Interrupted));
             }
         }
@@ -297,8 +297,8 @@ async fn follow(
     env.printer.show(&UpgradeView(upgrade))?;
     if let Some(reason) = halt_reason {
         env.printer.warn(&format!("upgrade halted; no more nodes will be upgraded: {reason}"));
-        env.printer.next("runyard nodes upgrade resume");
-        env.printer.next("runyard nodes upgrade cancel");
+        env.printer.suggest_command("runyard nodes upgrade resume");
+        env.printer.suggest_command("runyard nodes upgrade cancel");
     }
     Ok(exit)
 }

@@ -6,7 +6,7 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table, bytes, count
 use runyard_proto::v1;
 use serde_json::Value;
 
-use super::long_request::result_of;
+use super::long_request::request_with_progress;
 
 pub(super) async fn run(project: String, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
@@ -15,7 +15,7 @@ pub(super) async fn run(project: String, env: &CommandContext) -> Result<ExitOut
         async move { storage.check_storage(v1::CheckStorageRequest { project }).await }
     };
     let view = CheckView(
-        result_of(env, send, |response: v1::CheckStorageResponse| {
+        request_with_progress(env, send, |response: v1::CheckStorageResponse| {
             (response.progress, response.result)
         })
         .await?,

@@ -7,7 +7,7 @@ use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{Cell, Column, RenderOptions, Table};
 use runyard_proto::v1;
 
-use super::long_request::result_of;
+use super::long_request::request_with_progress;
 use crate::commands::list::{IndexedList, ListItem};
 use crate::commands::value_parsers::parse_duration;
 
@@ -36,7 +36,7 @@ pub(super) async fn run(args: Args, project: String, env: &CommandContext) -> Re
         let (mut storage, request) = (client.storage(), request.clone());
         async move { storage.collect_storage(request).await }
     };
-    let items = result_of(env, send, |response: v1::CollectStorageResponse| {
+    let items = request_with_progress(env, send, |response: v1::CollectStorageResponse| {
         (response.progress, response.result)
     })
     .await?

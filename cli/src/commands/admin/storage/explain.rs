@@ -5,7 +5,7 @@ use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{Cell, Column, RenderOptions, Table};
 use runyard_proto::v1;
 
-use super::long_request::result_of;
+use super::long_request::request_with_progress;
 use crate::commands::list::{IndexedList, ListItem};
 
 pub(super) async fn run(target: String, env: &CommandContext) -> Result<ExitOutcome> {
@@ -15,7 +15,7 @@ pub(super) async fn run(target: String, env: &CommandContext) -> Result<ExitOutc
         let (mut storage, request) = (client.storage(), request.clone());
         async move { storage.explain_storage(request).await }
     };
-    let items = result_of(env, send, |response: v1::ExplainStorageResponse| {
+    let items = request_with_progress(env, send, |response: v1::ExplainStorageResponse| {
         (response.progress, response.result)
     })
     .await?
@@ -34,8 +34,8 @@ impl ListItem for v1::StoredItem {
 
     fn table(items: &[Self], options: &RenderOptions) -> Table {
         let columns = [
-            Column::whole("DATA"),
-            Column::whole("KEPT BY"),
+            Column::untruncated("DATA"),
+            Column::untruncated("KEPT BY"),
             Column::new("UNTIL"),
             Column::wide("DIGEST"),
         ];

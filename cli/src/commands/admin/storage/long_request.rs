@@ -12,7 +12,7 @@ use tonic::{Code, Response, Status, Streaming};
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a request, shows its progress, and returns its result. `split` takes a message apart.
-pub(super) async fn result_of<M, T, F>(
+pub(super) async fn request_with_progress<M, T, F>(
     env: &CommandContext,
     mut send: impl FnMut() -> F,
     split: fn(M) -> (Option<StorageProgress>, Option<T>),
@@ -48,7 +48,7 @@ where
         if update.step != step {
             bar.iter().for_each(ByteProgress::finish);
             progress.line(&format!("{}…", plain(&update.step)));
-            bar = (update.total_bytes > 0).then(|| progress.bytes(""));
+            bar = (update.total_bytes > 0).then(|| progress.byte_bar(""));
             step = update.step;
         }
         bar.iter().for_each(|bar| bar.set(update.done_bytes, update.total_bytes));

@@ -5,7 +5,7 @@ use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{Cell, Column, RenderOptions, Table, bytes};
 use runyard_proto::v1;
 
-use super::long_request::result_of;
+use super::long_request::request_with_progress;
 use crate::commands::list::{IndexedList, ListItem};
 
 pub(super) async fn run(project: String, env: &CommandContext) -> Result<ExitOutcome> {
@@ -14,7 +14,7 @@ pub(super) async fn run(project: String, env: &CommandContext) -> Result<ExitOut
         let (mut storage, project) = (client.storage(), project.clone());
         async move { storage.measure_storage(v1::MeasureStorageRequest { project }).await }
     };
-    let items = result_of(env, send, |response: v1::MeasureStorageResponse| {
+    let items = request_with_progress(env, send, |response: v1::MeasureStorageResponse| {
         (response.progress, response.result)
     })
     .await?

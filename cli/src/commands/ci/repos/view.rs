@@ -2,13 +2,14 @@
 
 use runyard_errors::Result;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, age, count, fitted, json_of, plain, time,
+    Cell, Column, Printable, RenderOptions, Table, age, count, json_of, plain, time,
+    wrap_with_indent,
 };
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 use serde_json::Value;
 
-use crate::commands::inspect::describe::{fields, short_ref};
+use crate::commands::inspect::describe::{format_fields, short_ref};
 use crate::commands::list::ListItem;
 
 /// Printable details of a repository.
@@ -72,7 +73,7 @@ impl RepositoryView<'_> {
             items => format!("{} to the forge", count(items.into(), "update")),
         };
 
-        fields(&[
+        format_fields(&[
             ("repository", repository.name.clone()),
             ("state", format!("{} {state}", runyard_output::glyph(state))),
             ("url", settings.url),
@@ -108,10 +109,10 @@ impl Printable for RepositoryView<'_> {
         let columns = [
             Column::new("AGE"),
             Column::new("REF"),
-            Column::whole("COMMIT"),
+            Column::untruncated("COMMIT"),
             Column::new("SUBJECT"),
             Column::wide_if("FILE", has_one_file),
-            Column::whole("RUN"),
+            Column::untruncated("RUN"),
             Column::new("REASON"),
         ];
 
@@ -135,8 +136,11 @@ impl Printable for RepositoryView<'_> {
         let mut out = self.header(options);
         for problem in &self.repository.problems {
             out.push('\n');
-            out.push_str(&fitted(&format!("✗ {}", plain(&problem.error)), options.width));
-            out.push_str(&fitted(&format!("  help: {}", plain(&problem.remedy)), options.width));
+            out.push_str(&wrap_with_indent(&format!("✗ {}", plain(&problem.error)), options.width));
+            out.push_str(&wrap_with_indent(
+                &format!("  help: {}", plain(&problem.remedy)),
+                options.width,
+            ));
         }
 
         match self.table(options).render(options).as_str() {
@@ -164,8 +168,8 @@ impl ListItem for v1::Repository {
 
     fn table(items: &[Self], options: &RenderOptions) -> Table {
         let columns = [
-            Column::whole("NAME"),
-            Column::whole("STATE"),
+            Column::untruncated("NAME"),
+            Column::untruncated("STATE"),
             Column::new("FORGE"),
             Column::new("POLLED"),
             Column::new("URL"),

@@ -68,7 +68,7 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
     added.print(env, document)?;
     if !response.triggered.is_empty() {
         env.printer.note(&format!("it starts {}", plain(&response.triggered.join(", "))));
-        env.printer.next("runyard triggers ls");
+        env.printer.suggest_command("runyard triggers ls");
     }
     Ok(())
 }

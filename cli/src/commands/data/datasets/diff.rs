@@ -31,7 +31,7 @@ pub(super) struct DiffArgs {
 
 pub(super) async fn run(args: DiffArgs, env: &CommandContext) -> Result<()> {
     let filter = IncludeFilter::new(&args.include).map_err(runyard_errors::CliError::usage)?;
-    let client = env.reader().await?;
+    let client = env.read_only_client().await?;
     let latest = DatasetRef { name: args.old.name.clone(), at: DatasetAt::Latest };
     let (old_name, old) = fetch_listing(&client, &args.old).await?;
     let (new_name, new) = fetch_listing(&client, &args.new.unwrap_or(latest)).await?;

@@ -8,7 +8,7 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::Value;
 
-use crate::commands::inspect::describe::{fields, outdated_field, version_cell};
+use crate::commands::inspect::describe::{format_fields, outdated_field, version_cell};
 use crate::commands::list::ListItem;
 
 /// Width of a message in a table.
@@ -80,7 +80,7 @@ impl Printable for DatasetView {
         if self.is_one_version
             && let Some(version) = dataset.versions.first()
         {
-            return Some(fields(&[
+            return Some(format_fields(&[
                 ("dataset", format!("{}@{}", dataset.name, version.version)),
                 ("aliases", aliases_of(dataset, version.version)),
                 outdated_field(version.outdated),
@@ -98,7 +98,7 @@ impl Printable for DatasetView {
         let describe_alias = |alias: &v1::DatasetAlias| {
             format!("{} → {} ({})", alias.name, alias.version, age(options.now_ms, alias.moved_ms))
         };
-        let header = fields(&[
+        let header = format_fields(&[
             ("dataset", dataset.name.clone()),
             ("aliases", dataset.aliases.iter().map(describe_alias).collect::<Vec<_>>().join("; ")),
             ("starts", dataset.triggers.join(", ")),

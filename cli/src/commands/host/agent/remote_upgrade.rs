@@ -20,7 +20,7 @@ pub(super) fn spawn_upgrader(dir: PathBuf) -> mpsc::Sender<UpgradeBinary> {
             });
             if let Ok(Err((order, error))) = started.await {
                 let failure = format!("failed to start `runyard agent upgrade`: {error}");
-                let recorded = UpgradeRecord { order, done: false, failed: failure }.note(&dir);
+                let recorded = UpgradeRecord { order, done: false, failed: failure }.save(&dir);
                 tracing::warn!(order, %error, noted = ?recorded, "failed to start upgrade");
             }
         }
@@ -38,7 +38,7 @@ fn start_upgrade(dir: &Path, binary: &UpgradeBinary) -> std::io::Result<()> {
     shell.args(["-c", r#"exec 3<&0; "$@" </dev/null >/dev/null &"#, "runyard-upgrade"]);
     shell.arg("/proc/self/fd/3");
     shell.args(["agent", "upgrade", "--order"]).arg(binary.order.to_string());
-    shell.arg("--within").arg(binary.within.as_secs().max(1).to_string());
+    shell.arg("--within").arg(binary.timeout.as_secs().max(1).to_string());
     shell.arg("--expect").arg(&binary.version).arg("--dir").arg(dir).arg(&binary.file);
 
     let status = shell.process_group(0).status()?;

@@ -25,7 +25,7 @@ impl AgentProcessInfo {
     /// Describes this process. Returns `None` if there is no `/proc` to identify it by.
     pub(super) fn current(program: &Path) -> Option<Self> {
         Some(Self {
-            process: ProcessIdentity::of(std::process::id().cast_signed())?,
+            process: ProcessIdentity::from_pid(std::process::id().cast_signed())?,
             program: program.to_path_buf(),
             version: runyard_server::VERSION.to_owned(),
             started_ms: runyard_output::now_ms(),

@@ -16,7 +16,7 @@ pub(super) struct SystemdUnit {
 
 impl SystemdUnit {
     /// Returns the unit of a running process, if it has one.
-    pub(super) fn of(pid: i32) -> Option<Self> {
+    pub(super) fn of_process(pid: i32) -> Option<Self> {
         // This directory exists only if systemd is the service manager.
         let has_systemd = Path::new("/run/systemd/system").exists();
         let cgroups = fs_err::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;

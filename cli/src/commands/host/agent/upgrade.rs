@@ -48,7 +48,7 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let order = args.order;
     let record_outcome = |done, failure| match order {
         Some(order) => UpgradeRecord { order, done, failed: failure }
-            .note(&dir)
+            .save(&dir)
             .context(CliErrorKind::Failed, || {
                 "failed to record the upgrade result for the cluster".into()
             }),
@@ -62,9 +62,9 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     let UpgradeSummary { from, to, program } = upgraded?;
     if env.printer.is_structured_format() {
-        env.printer.answer(&json!({ "from": from, "to": to, "program": program }))?;
+        env.printer.show_if_structured(&json!({ "from": from, "to": to, "program": program }))?;
     } else {
-        env.printer.data(format!("{from} → {to}  {}\n", program.display()).as_bytes())?;
+        env.printer.write_stdout(format!("{from} → {to}  {}\n", program.display()).as_bytes())?;
     }
     Ok(ExitOutcome::OK)
 }
@@ -105,7 +105,7 @@ async fn upgrade(
     binary.install()?;
     // Look up the unit while the old process is alive. The rollback needs it, because systemd does
     // not always restart an agent that exited.
-    let unit = SystemdUnit::of(old.process.pid);
+    let unit = SystemdUnit::of_process(old.process.pid);
     let restarted = match request_reexec(&old) {
         Ok(()) => wait_for_restart(dir, &old, &version, timeout).await,
         Err(reason) => Err(reason),

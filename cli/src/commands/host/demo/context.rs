@@ -14,7 +14,7 @@ use super::narrator::Narrator;
 use super::repository::DemoRepository;
 use super::traffic::{PredictionClient, TrafficStats};
 use crate::commands::host::dev::handle::DevClusterHandle;
-use crate::commands::runs::run::{RunSourceArgs, submission};
+use crate::commands::runs::run::{RunSourceArgs, prepare_submission};
 
 /// The name of the example's model, deployment and repository.
 pub(super) const MODEL: &str = "digits";
@@ -129,7 +129,7 @@ impl DemoContext<'_> {
             .source;
         let file = source.load(self.env)?;
         let progress = Progress::new(&self.env.printer);
-        let request = submission(&self.client, self.env, &progress, &file, &source).await?;
+        let request = prepare_submission(&self.client, self.env, &progress, &file, &source).await?;
         progress.clear();
 
         let response = self.client.submit(request).await?;
@@ -154,7 +154,7 @@ impl DemoContext<'_> {
     }
 
     /// Returns the version that the `champion` alias points to.
-    pub(super) async fn champion(&self) -> Result<u64> {
+    pub(super) async fn champion_version(&self) -> Result<u64> {
         let model = self.model().await?;
         let alias = model.aliases.iter().find(|alias| alias.name == "champion");
         alias
@@ -175,7 +175,7 @@ impl DemoContext<'_> {
     }
 
     /// Returns the model version that is being served.
-    pub(super) async fn serving(&self) -> Result<u64> {
+    pub(super) async fn serving_version(&self) -> Result<u64> {
         let deployment = self.deployment().await?;
         let serving = deployment
             .revisions
@@ -201,7 +201,7 @@ impl DemoContext<'_> {
 
         let args: Vec<String> = args.iter().map(ToString::to_string).collect();
         let output = self.handle.try_with(move |cluster| {
-            cluster.verb(&args.iter().map(String::as_str).collect::<Vec<_>>())
+            cluster.run_cli(&args.iter().map(String::as_str).collect::<Vec<_>>())
         });
         self.narrator.block(&output.await?)
     }

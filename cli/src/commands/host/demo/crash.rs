@@ -43,7 +43,7 @@ pub(super) async fn crash(
     )?;
 
     tokio::time::sleep(DOWNTIME).await;
-    demo.handle.try_with(|cluster| cluster.start_one(COORDINATOR)).await?;
+    demo.handle.try_with(|cluster| cluster.start_process(COORDINATOR)).await?;
     let downtime = killed_at.elapsed();
     demo.narrator.event(
         "ok",

@@ -39,7 +39,7 @@ pub(super) fn text(name: &str) -> Result<&'static str> {
 }
 
 /// Returns the body of a prediction request, taken from the warm-up file.
-pub(super) fn request() -> Result<String> {
+pub(super) fn prediction_request() -> Result<String> {
     let lines = text("warmup.jsonl")?;
     let warm_up: WarmUpSample = serde_json::from_str(lines.lines().next().unwrap_or_default())
         .context(CliErrorKind::Internal, || {
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn the_examples_warm_up_is_a_request() {
         let body: serde_json::Value =
-            serde_json::from_str(&request().expect("a request")).expect("json");
+            serde_json::from_str(&prediction_request().expect("a request")).expect("json");
         let pixels = body["pixels"].as_array().expect("a list");
         assert_eq!(pixels.len(), DIGITS.len());
         assert!(pixels.iter().all(|row| row.as_array().is_some_and(|row| row.len() == 64)));

@@ -20,12 +20,12 @@ impl Narrator {
         Self {
             printer: printer.clone(),
             started_at: Arc::new(Instant::now()),
-            color: printer.look().color,
+            color: printer.render_options().color,
         }
     }
 
     /// Returns the seconds since the demo started.
-    pub(super) fn seconds(&self) -> f64 {
+    pub(super) fn elapsed_seconds(&self) -> f64 {
         self.started_at.elapsed().as_secs_f64()
     }
 
@@ -42,13 +42,13 @@ impl Narrator {
     /// Prints an event with the elapsed time and the glyph for `state`.
     pub(super) fn event(&self, state: &str, text: &str) -> Result<()> {
         let style = if self.color { tone(state).style() } else { Style::new() };
-        let timestamp = self.dim(&format!("{:6.1} s", self.seconds()));
+        let timestamp = self.dim(&format!("{:6.1} s", self.elapsed_seconds()));
         self.raw(&format!("{timestamp}  {style}{}{style:#} {text}\n", glyph(state)))
     }
 
     /// Prints a line of output from a stage or a node.
     pub(super) fn quote(&self, source: &str, line: &str) -> Result<()> {
-        let timestamp = format!("{:6.1} s", self.seconds());
+        let timestamp = format!("{:6.1} s", self.elapsed_seconds());
         self.raw(&format!("{}\n", self.dim(&format!("{timestamp}    {source} │ {}", plain(line)))))
     }
 
@@ -59,7 +59,7 @@ impl Narrator {
     }
 
     pub(super) fn raw(&self, text: &str) -> Result<()> {
-        self.printer.data(text.as_bytes())
+        self.printer.write_stdout(text.as_bytes())
     }
 
     pub(super) fn dim(&self, text: &str) -> String {

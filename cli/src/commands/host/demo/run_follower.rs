@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 
 use runyard_client::{Client, RunUpdate, RunUpdateStream};
 use runyard_errors::{CliError, CliErrorKind, Result};
-use runyard_output::{bytes, duration, join_lines, number, percent, plain, sweep_words};
+use runyard_output::{
+    bytes, describe_sweep_progress, duration, join_lines, number, percent, plain,
+};
 use runyard_proto::v1;
 
 use super::narrator::Narrator;
-use crate::commands::host::dev::handle::nodes;
+use crate::commands::host::dev::handle::list_nodes;
 
 /// How often GPU telemetry is printed.
 const TELEMETRY_INTERVAL: Duration = Duration::from_millis(2_500);
@@ -95,7 +97,7 @@ impl RunFollower {
                         return Ok(true);
                     }
                     Some(Ok(RunUpdate::Log(record))) => self.print_log(&record)?,
-                    Some(Ok(RunUpdate::Waits(_))) => {}
+                    Some(Ok(RunUpdate::WaitReason(_))) => {}
                     Some(Err(error)) => self.reconnect(error).await?,
                 },
                 // Cancel-safe: a tick that is not consumed fires again.
@@ -147,7 +149,7 @@ impl RunFollower {
             let Some(task) = stage.tasks.first() else { continue };
             let summary = match &stage.sweep {
                 Some(sweep) if is_final(stage) => {
-                    format!("{}: {}", plain(&stage.state), sweep_words(sweep))
+                    format!("{}: {}", plain(&stage.state), describe_sweep_progress(sweep))
                 }
                 Some(sweep) => {
                     format!("{}: a sweep of {} trials", plain(&stage.state), sweep.planned)
@@ -188,7 +190,8 @@ impl RunFollower {
         }
 
         // Skip the telemetry while the coordinator is down.
-        let Ok(Ok(nodes)) = tokio::time::timeout(Duration::from_secs(1), nodes(&self.client)).await
+        let Ok(Ok(nodes)) =
+            tokio::time::timeout(Duration::from_secs(1), list_nodes(&self.client)).await
         else {
             return Ok(());
         };

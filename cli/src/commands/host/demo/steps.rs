@@ -58,7 +58,7 @@ pub(super) async fn deploy_first_model(demo: &DemoContext<'_>) -> Result<StepSum
     ensure(gate.decision == "promoted", || {
         format!("the gate's decision is {}, expected promoted", gate.decision)
     })?;
-    let (champion, serving) = (demo.champion().await?, demo.serving().await?);
+    let (champion, serving) = (demo.champion_version().await?, demo.serving_version().await?);
     ensure((champion, serving) == (1, 1), || {
         format!(
             "the champion is version {champion} and version {serving} is serving; both should be 1"
@@ -143,7 +143,7 @@ pub(super) async fn tune_better_model(demo: &DemoContext<'_>) -> Result<StepSumm
         format!("responses came from versions {:?}, expected both 1 and 2", stats.versions.keys())
     })?;
 
-    let (champion, serving) = (demo.champion().await?, demo.serving().await?);
+    let (champion, serving) = (demo.champion_version().await?, demo.serving_version().await?);
     ensure((champion, serving) == (2, 2), || {
         format!(
             "the champion is version {champion} and version {serving} is serving; both should be 2"
@@ -267,7 +267,7 @@ pub(super) async fn roll_back_faulty_model(demo: &DemoContext<'_>) -> Result<Ste
         format!("{} requests failed after the rollback", stats.errors - stats_at_rollback.errors)
     })?;
     ensure(window <= ROLLBACK_MAX, || format!("the rollback took {:.1} s", window.as_secs_f64()))?;
-    let (champion, serving) = (demo.champion().await?, demo.serving().await?);
+    let (champion, serving) = (demo.champion_version().await?, demo.serving_version().await?);
     ensure((champion, serving) == (2, 2), || {
         format!(
             "the champion is version {champion} and version {serving} is serving; both should be 2"
@@ -335,7 +335,7 @@ async fn follow_until_gate_waits(demo: &DemoContext<'_>, run: &str) -> Result<v1
 
 /// Checks that version 2 is still the champion and serves, and that no revision was added.
 async fn check_nothing_released(demo: &DemoContext<'_>, revisions_before: usize) -> Result<()> {
-    let (champion, serving) = (demo.champion().await?, demo.serving().await?);
+    let (champion, serving) = (demo.champion_version().await?, demo.serving_version().await?);
     let revisions = demo.deployment().await?.revisions.len();
     ensure((champion, serving, revisions) == (2, 2, revisions_before), || {
         format!(
@@ -357,7 +357,9 @@ async fn wait_for_rollback(demo: &DemoContext<'_>) -> Result<v1::Revision> {
         let state =
             latest.as_ref().map_or_else(|| "absent".to_owned(), |revision| revision.state.clone());
         match latest {
-            Some(revision) if revision.state == "rolled_back" && demo.champion().await? == 2 => {
+            Some(revision)
+                if revision.state == "rolled_back" && demo.champion_version().await? == 2 =>
+            {
                 return Ok(revision);
             }
             _ if Instant::now() >= deadline => {

@@ -61,7 +61,7 @@ impl DevClusterHandle {
 }
 
 /// Lists all nodes.
-pub(crate) async fn nodes(client: &Client) -> Result<Vec<v1::Node>> {
+pub(crate) async fn list_nodes(client: &Client) -> Result<Vec<v1::Node>> {
     let response = retry(|| {
         let mut fleet = client.fleet();
         async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
@@ -77,7 +77,7 @@ pub(crate) async fn wait_for_ready_nodes(
 ) -> Result<Vec<v1::Node>> {
     let deadline = tokio::time::Instant::now() + timeout;
     loop {
-        let nodes = nodes(client).await?;
+        let nodes = list_nodes(client).await?;
         if nodes.iter().filter(|node| node.liveness == "ready").count() >= count {
             return Ok(nodes);
         }
@@ -111,13 +111,15 @@ pub(crate) fn cluster_error(error: ClusterError) -> CliError {
             CliErrorKind::Failed,
             "the directory must be writable by this user; use --dir to choose another",
         ),
-        ClusterError::Ended { .. } | ClusterError::ReadyTimeout { .. } => {
+        ClusterError::ExitedEarly { .. } | ClusterError::ReadyTimeout { .. } => {
             (CliErrorKind::Failed, "run `runyard doctor` to check this host")
         }
         ClusterError::SurvivedSigkill { .. } => {
             (CliErrorKind::Failed, "the process is blocked in the kernel, usually on disk I/O")
         }
-        ClusterError::Verb { .. } | ClusterError::Damaged { .. } => (CliErrorKind::Failed, ""),
+        ClusterError::CommandFailed { .. } | ClusterError::Corrupt { .. } => {
+            (CliErrorKind::Failed, "")
+        }
     };
 
     let cli_error = CliError::new(kind, error.to_string()).because(error);

@@ -5,7 +5,7 @@ use runyard_output::{Cell, Printable, RenderOptions, Table, bytes, count, join_l
 use runyard_proto::v1;
 use serde_json::Value;
 
-use super::{ModelView, fields};
+use super::{ModelView, format_fields};
 
 /// Printable details of a model that has only the selected version.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl Printable for ModelVersionView {
         let size = (version.files > 0)
             .then(|| format!("{}, {}", count(version.files, "file"), bytes(version.bytes)));
 
-        Some(fields(&[
+        Some(format_fields(&[
             ("model", format!("{}@{}", model.name, version.version)),
             ("aliases", aliases.collect::<Vec<_>>().join(",")),
             ("status", self.0.status_label(version).to_owned()),

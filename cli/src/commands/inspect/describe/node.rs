@@ -9,8 +9,8 @@ use runyard_proto::v1;
 use runyard_types::DurationMs;
 use serde_json::Value;
 
-use super::fields;
-use crate::commands::admin::nodes::{held_thousandths, node_label_strings};
+use super::format_fields;
+use crate::commands::admin::nodes::{allocated_thousandths, node_label_strings};
 
 /// Printable details of one node.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ fn describe_links(device: &v1::Device, devices: &[v1::Device]) -> String {
 fn summarize_shares(device: &v1::Device, busy: &str) -> String {
     let shares = runyard_output::count(device.shares.len() as u64, "share");
     let busy = if busy.is_empty() { String::new() } else { format!(", busy ({busy})") };
-    format!("{} in {shares}{busy}", gpu_amount(held_thousandths(device)))
+    format!("{} in {shares}{busy}", gpu_amount(allocated_thousandths(device)))
 }
 
 /// Describes each share of a device: its worker, its size and its memory use.
@@ -198,7 +198,7 @@ fn header(node: &v1::Node, options: &RenderOptions) -> String {
         "default (shared by nodes that declare no network)".to_owned()
     };
 
-    fields(&[
+    format_fields(&[
         ("node", node.name.clone()),
         ("liveness", format!("{} {}", glyph(&node.liveness), node.liveness)),
         ("eligibility", eligibility),

@@ -12,7 +12,7 @@ use runyard_proto::v1;
 use serde_json::{Value, json};
 
 use super::sweep::{listed_tasks, sweep_details};
-use super::{fields, git_line, trigger_facts};
+use super::{format_fields, git_line, trigger_facts};
 
 /// Maximum number of tasks per stage that are shown in detail.
 const DETAILED_TASKS_MAX: usize = 8;
@@ -26,7 +26,7 @@ pub(crate) struct RunView {
 }
 
 /// Returns the abbreviated commit hash, followed by `+` if the working tree was dirty.
-pub(crate) fn commit(git: &v1::Git) -> String {
+pub(crate) fn short_commit(git: &v1::Git) -> String {
     let short: String = git.commit.chars().take(8).collect();
     if git.dirty && !short.is_empty() { format!("{short}+") } else { short }
 }
@@ -39,7 +39,7 @@ impl RunView {
 
     /// Creates a view of the stage or task that `target` names. Fails if the run has no such task.
     pub(crate) fn part(mut run: v1::Run, target: &RunTarget) -> Result<Self> {
-        if target.rest.is_empty() {
+        if target.subpath.is_empty() {
             return Ok(Self::new(run));
         }
 
@@ -50,14 +50,15 @@ impl RunView {
             stage.tasks.retain(|task| target.covers(&task.key));
         }
         // A sweep has no tasks until it starts.
-        let is_named_sweep = |stage: &v1::Stage| stage.sweep.is_some() && stage.name == target.rest;
+        let is_named_sweep =
+            |stage: &v1::Stage| stage.sweep.is_some() && stage.name == target.subpath;
         run.stages.retain(|stage| !stage.tasks.is_empty() || is_named_sweep(stage));
 
         if run.stages.is_empty() {
             Err(CliError::not_found(format!("`{}` not found", target.key()))
                 .help(format!("`runyard describe {}` shows its stages", target.run)))
         } else {
-            Ok(Self { run, part: target.rest.clone() })
+            Ok(Self { run, part: target.subpath.clone() })
         }
     }
 
@@ -112,7 +113,7 @@ impl RunView {
             ("cost", cost.join(", ")),
             ("uid", run.uid.clone()),
         ]);
-        fields(&pairs)
+        format_fields(&pairs)
     }
 
     /// Formats the cost of the run's GPU time, in total and per stage. Returns `None` if no node
@@ -193,7 +194,7 @@ impl RunView {
 
         let hides_attempts = task.attempts.len() < 2 && self.part.is_empty();
         let sole_attempt = if hides_attempts { task.attempts.last() } else { None };
-        let facts = fields(&[
+        let facts = format_fields(&[
             ("  warning", plain(&task.warning)),
             ("  checkpoints", sole_attempt.map(describe_checkpoints).unwrap_or_default()),
             ("  metrics", format_pairs(metrics)),

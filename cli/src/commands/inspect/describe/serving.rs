@@ -9,7 +9,7 @@ use runyard_proto::v1;
 use serde_json::Value;
 
 use super::model_version::{key_values, version_cell};
-use super::{fields, rollout};
+use super::{format_fields, rollout};
 
 /// Printable details of a model and its versions, given its releases, newest first.
 #[derive(Debug)]
@@ -95,7 +95,8 @@ impl Printable for ModelView {
     fn text(&self, options: &RenderOptions) -> Option<String> {
         let aliases: Vec<String> =
             self.0.aliases.iter().map(|alias| describe_alias(alias, options)).collect();
-        let header = fields(&[("model", self.0.name.clone()), ("aliases", aliases.join("; "))]);
+        let header =
+            format_fields(&[("model", self.0.name.clone()), ("aliases", aliases.join("; "))]);
         Some(format!("{header}\n{}", self.table(options).render(options)))
     }
 }
@@ -202,7 +203,7 @@ impl Printable for DeploymentView {
         };
         let waiting = deployment.waiting_release.as_ref().map(|release| release.status.clone());
 
-        let header = fields(&[
+        let header = format_fields(&[
             ("deployment", deployment.name.clone()),
             ("state", format!("{} {}", glyph(&deployment.state), deployment.state)),
             ("follows", alias),

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use runyard_output::{best_trial_facts, plain, stage_span, sweep_words};
+use runyard_output::{best_trial_facts, describe_sweep_progress, plain, stage_span};
 use runyard_proto::v1;
 
-use super::fields;
+use super::format_fields;
 
 /// Returns the tasks that list a stage. A sweep has one, with the stage's state and progress and
 /// the best trial's metrics and outputs.
@@ -13,7 +13,8 @@ pub(crate) fn listed_tasks<'a>(run: &v1::Run, stage: &'a v1::Stage) -> Vec<Cow<'
     let Some(sweep) = &stage.sweep else { return stage.tasks.iter().map(Cow::Borrowed).collect() };
     let best = stage.tasks.iter().find(|task| task.key == sweep.best_task);
     let (started_ms, ended_ms) = stage_span(stage);
-    let progress = if stage.tasks.is_empty() { String::new() } else { sweep_words(sweep) };
+    let progress =
+        if stage.tasks.is_empty() { String::new() } else { describe_sweep_progress(sweep) };
     let cached = !stage.tasks.is_empty() && stage.tasks.iter().all(|task| task.cached);
 
     vec![Cow::Owned(v1::Task {
@@ -44,6 +45,6 @@ pub(super) fn sweep_details(run: &v1::Run, stage: &v1::Stage) -> String {
     }
     facts.push(("trials", format!("`runyard sweep show {name}` lists them")));
 
-    let lines: String = fields(&facts).lines().map(|line| format!("  {line}\n")).collect();
+    let lines: String = format_fields(&facts).lines().map(|line| format!("  {line}\n")).collect();
     format!("\n{name}\n{lines}")
 }

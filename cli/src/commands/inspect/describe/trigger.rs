@@ -153,7 +153,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            super::super::fields(&trigger_facts(&run)),
+            super::super::format_fields(&trigger_facts(&run)),
             "trigger:          pull request #7 into main, from a fork (repository ml, runyard.yaml)\n\
              changed gates:    gate; the status stays pending until an operator runs `runyard approve churn-3`\n\
              withheld secrets: HF_TOKEN (a fork's run gets no secrets)\n\
@@ -177,7 +177,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            super::super::fields(&trigger_facts(&run)),
+            super::super::format_fields(&trigger_facts(&run)),
             "trigger: version 4 of dataset://clean, after prepare\n\
              reads:   dataset://clean@latest = version 4, model://base@2\n\
              output:  train.model: registered as model://m@7\n"

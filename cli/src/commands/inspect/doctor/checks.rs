@@ -8,7 +8,7 @@ use runyard_errors::CliErrorKind;
 use runyard_output::{age, bytes, duration};
 use runyard_proto::v1::{self, HostCheck};
 
-use crate::commands::admin::cluster::{ends, troubles};
+use crate::commands::admin::cluster::{cluster_problems, describe_expiry};
 
 /// Clock offset in milliseconds above which displayed times become misleading.
 const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
@@ -19,9 +19,9 @@ const SLOW_RESPONSE: Duration = Duration::from_millis(500);
 pub(super) async fn run_all(env: &CommandContext) -> Vec<HostCheck> {
     // `dev` and `demo` need Python on this host.
     let mut checks =
-        vec![check_git().await, diagnostics::python().await, diagnostics::open_files()];
+        vec![check_git().await, diagnostics::check_python().await, diagnostics::check_open_files()];
     if let Some(dir) = crate::commands::host::agent::find_local_agent_dir() {
-        checks.extend(diagnostics::look(&dir).await);
+        checks.extend(diagnostics::check_host(&dir).await);
     }
 
     let connection = match env.connection() {
@@ -69,7 +69,8 @@ async fn check_coordinator(env: &CommandContext, client: &Client, checks: &mut V
         // Without a leader, a stale read still reports the coordinators' status. Restart the timer
         // so that the wait for a leader does not count as latency.
         let retried_at = Instant::now();
-        let stale_result = once(client.clone().stale().fleet().status(v1::StatusRequest {})).await;
+        let stale_result =
+            once(client.clone().accepting_stale().fleet().status(v1::StatusRequest {})).await;
         if stale_result.is_ok() {
             (result, started_at) = (stale_result, retried_at);
         }
@@ -92,7 +93,7 @@ async fn check_coordinator(env: &CommandContext, client: &Client, checks: &mut V
         }
     };
     let latency = started_at.elapsed();
-    let now_ms = env.printer.look().now_ms;
+    let now_ms = env.printer.render_options().now_ms;
 
     checks.push(HostCheck::ok("token", format!("authenticated as {}", status.principal)));
     let finding = format!(
@@ -176,7 +177,7 @@ fn check_blob_store(store: v1::DiskRoom) -> HostCheck {
 /// Checks that all of the cluster's coordinators are reachable and healthy.
 fn check_members(status: &v1::StatusResponse) -> HostCheck {
     let members = status.peers.iter().filter(|peer| peer.role != "removed").count();
-    match troubles(status).as_slice() {
+    match cluster_problems(status).as_slice() {
         [] if members < 2 => HostCheck::ok("group", "one coordinator"),
         [] => HostCheck::ok("group", format!("{members} coordinators, all reachable")),
         troubles => HostCheck::fail(
@@ -194,7 +195,11 @@ fn check_certificates(expiring: &[v1::EndingCertificate], now_ms: u64) -> HostCh
         [] => HostCheck::ok("certificates", "none expires soon"),
         _ => HostCheck::warn(
             "certificates",
-            expiring.iter().map(|cert| ends(cert, now_ms)).collect::<Vec<_>>().join("; "),
+            expiring
+                .iter()
+                .map(|cert| describe_expiry(cert, now_ms))
+                .collect::<Vec<_>>()
+                .join("; "),
             remedies.join("; "),
         ),
     }

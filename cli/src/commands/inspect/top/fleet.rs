@@ -12,7 +12,7 @@ use runyard_proto::v1;
 use runyard_types::ProjectName;
 use serde_json::{Value, json};
 
-use crate::commands::admin::nodes::held_thousandths;
+use crate::commands::admin::nodes::allocated_thousandths;
 use crate::commands::models::deploy;
 
 /// Number of devices per table row; a node with more continues on the next row.
@@ -51,7 +51,7 @@ impl FleetSnapshot {
             let mut fleet = client.fleet();
             async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
         });
-        let (nodes, runs) = tokio::try_join!(nodes, client.list(false, 0))?;
+        let (nodes, runs) = tokio::try_join!(nodes, client.list_runs(false, 0))?;
 
         let has_replicas =
             nodes.items.iter().any(|node| node.workers.iter().any(|key| key.contains('@')));
@@ -67,7 +67,7 @@ impl FleetSnapshot {
     /// Summarizes nodes, GPUs and runs in one line.
     fn summary(&self) -> String {
         let devices = || self.nodes.iter().flat_map(|node| &node.devices);
-        let allocated = gpu_amount(devices().map(held_thousandths).sum());
+        let allocated = gpu_amount(devices().map(allocated_thousandths).sum());
         let unhealthy = devices().filter(|device| is_unhealthy(device)).count();
         let not_ready = self.nodes.iter().filter(|node| node.liveness != "ready").count();
 
@@ -335,7 +335,7 @@ fn device_cell(node: &v1::Node, device: &v1::Device) -> Cell {
     // The last sample of an unreachable node is stale.
     let sample = if node.liveness == "ready" { device.last.as_ref() } else { None };
     let utilization = sample.and_then(|sample| sample.utilization_ratio);
-    let allocated_cell = |label: &str| match held_thousandths(device) {
+    let allocated_cell = |label: &str| match allocated_thousandths(device) {
         thousandths @ ..1_000 => Cell::new(format!("{label} ({})", gpu_amount(thousandths))),
         _ => Cell::new(label),
     };

@@ -3,12 +3,12 @@
 use runyard_errors::Result;
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, count, fitted, json_of, number, plain,
+    Cell, Column, Printable, RenderOptions, Table, count, json_of, number, plain, wrap_with_indent,
 };
 use runyard_proto::v1;
 use serde_json::Value;
 
-use crate::commands::inspect::describe::{fields, git_line};
+use crate::commands::inspect::describe::{format_fields, git_line};
 
 #[derive(Debug)]
 pub(super) struct LineageView(pub(super) v1::LineageResponse);
@@ -23,7 +23,7 @@ impl Printable for LineageView {
     }
 
     fn table(&self, options: &RenderOptions) -> Table {
-        let columns = [Column::whole("WHEN"), Column::new("WHAT"), Column::new("ABOUT")];
+        let columns = [Column::untruncated("WHEN"), Column::new("WHAT"), Column::new("ABOUT")];
         let mut table = Table::new(columns, "No recorded events.");
         for event in &self.0.events {
             table.row([
@@ -46,7 +46,7 @@ impl Printable for LineageView {
             rows => format!("{} ({})", count(rows, "row"), short_digest(&lineage.evaluation_root)),
         };
 
-        let mut out = fields(&[
+        let mut out = format_fields(&[
             ("model", format!("{} version {}", lineage.model, lineage.version)),
             ("aliases", lineage.aliases.join(", ")),
             ("status", lineage.status.clone()),
@@ -77,7 +77,7 @@ impl Printable for LineageView {
         let checks = format_checks(&lineage.gate_json);
         if !checks.is_empty() {
             out.push_str("\ngate checks\n");
-            checks.lines().for_each(|line| out.push_str(&fitted(line, options.width)));
+            checks.lines().for_each(|line| out.push_str(&wrap_with_indent(line, options.width)));
         }
         if !lineage.events.is_empty() {
             out.push_str(&format!("\nhistory\n{}", self.table(options).render(options)));

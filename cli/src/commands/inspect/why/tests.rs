@@ -66,7 +66,7 @@ fn why_queries_one_task_per_group_of_similar_tasks() {
         key: format!("d-1/train[{index}]"),
         similar_tasks,
     };
-    let target = RunTarget { run: "d-1".into(), rest: String::new() };
+    let target = RunTarget { run: "d-1".into(), subpath: String::new() };
     assert_eq!(group_waiting_tasks(&run, &target), [query(1, 0), query(2, 57)]);
 }
 

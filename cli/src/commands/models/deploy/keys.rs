@@ -97,9 +97,10 @@ async fn add(env: &CommandContext, client: &Client, new: NewKey) -> Result<()> {
         .await?;
 
     if env.printer.is_structured_format() {
-        env.printer.answer(&json!({ "deployment": deployment, "name": name, "key": key }))?;
+        env.printer
+            .show_if_structured(&json!({ "deployment": deployment, "name": name, "key": key }))?;
     } else {
-        env.printer.data(format!("{key}\n").as_bytes())?;
+        env.printer.write_stdout(format!("{key}\n").as_bytes())?;
     }
     env.printer.note(&format!(
         "the key is shown only once; requests to {deployment} now need `Authorization: Bearer KEY`"

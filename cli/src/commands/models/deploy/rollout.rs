@@ -63,7 +63,7 @@ pub(super) async fn control(
             format!("{name} revision {} serves all traffic", deployment.serving_revision)
         }
     });
-    env.printer.answer(&json_of("Deployment", &deployment)?)?;
-    env.printer.next(&format!("runyard deploy get {name}"));
+    env.printer.show_if_structured(&json_of("Deployment", &deployment)?)?;
+    env.printer.suggest_command(&format!("runyard deploy get {name}"));
     Ok(())
 }

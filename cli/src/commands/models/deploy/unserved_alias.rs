@@ -14,7 +14,7 @@ pub(super) async fn describe(client: &Client, deployment: &v1::Deployment) -> Op
 
     let serving = revisions.iter().find(|revision| revision.number == *serving_revision)?;
     let served = serving.model_version;
-    let registered = registry::page(client, model, alias, 0).await.ok()?;
+    let registered = registry::fetch_page(client, model, alias, 0).await.ok()?;
     let target = registered.aliases.iter().find(|entry| entry.name == *alias && !entry.pending)?;
     let version = registered.versions.iter().find(|version| version.version == target.version)?;
     if version.root == serving.model_root {
@@ -28,7 +28,7 @@ pub(super) async fn describe(client: &Client, deployment: &v1::Deployment) -> Op
         ));
     }
 
-    let has_pending_release = releases::of_model(client, model).await.iter().any(|release| {
+    let has_pending_release = releases::list_for_model(client, model).await.iter().any(|release| {
         release.model_root == version.root && matches!(&*release.state, "waiting" | "pending")
     });
     (!has_pending_release).then(|| {

@@ -37,7 +37,7 @@ pub(super) struct Args {
 
 /// Runs `runyard gate diff`.
 pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
-    let gate = client.gate(&client.target(&args.name).await?.key()).await?;
+    let gate = client.gate(&client.resolve_target(&args.name).await?.key()).await?;
     let record = decision_record(&gate)?;
     let checks = select_checks(&record, args.check.as_deref())?;
     let (role, baseline) = select_baseline(&gate.task, &record, args.anchor)?;

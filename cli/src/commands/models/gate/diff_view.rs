@@ -6,7 +6,8 @@ use runyard_errors::Result;
 use runyard_evaluation::gate::{CheckSpec, Diff, DiffReport, ExampleChange, SliceChange};
 use runyard_evaluation::results::Table as Rows;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, escape_markdown, fitted, plain, shorten,
+    Cell, Column, Printable, RenderOptions, Table, escape_markdown, plain, shorten,
+    wrap_with_indent,
 };
 use serde_json::Value;
 
@@ -74,7 +75,7 @@ impl DiffView<'_> {
     }
 
     fn baseline_column(&self) -> Column {
-        Column::whole(if self.role == "anchor" { "ANCHOR" } else { "CHAMPION" })
+        Column::untruncated(if self.role == "anchor" { "ANCHOR" } else { "CHAMPION" })
     }
 
     fn slice_table(&self, columns: &[String]) -> Table {
@@ -82,8 +83,8 @@ impl DiffView<'_> {
             Column::new("LOST MOST"),
             Column::new("EXAMPLES"),
             self.baseline_column(),
-            Column::whole("CANDIDATE"),
-            Column::whole("DIFFERENCE"),
+            Column::untruncated("CANDIDATE"),
+            Column::untruncated("DIFFERENCE"),
         ];
 
         let mut table = Table::new(titles, "");
@@ -109,9 +110,9 @@ impl DiffView<'_> {
             let lines: Vec<_> =
                 list.iter().map(|example| self.describe(example, columns, options.wide)).collect();
             let titles = [
-                Column::whole(if change == "worse" { "GOT WORSE" } else { "GOT BETTER" }),
+                Column::untruncated(if change == "worse" { "GOT WORSE" } else { "GOT BETTER" }),
                 self.baseline_column(),
-                Column::whole("CANDIDATE"),
+                Column::untruncated("CANDIDATE"),
                 Column::wide_if("COLUMNS", lines.iter().all(String::is_empty)),
             ];
             let mut table = Table::new(titles, "");
@@ -175,7 +176,8 @@ impl Printable for DiffView<'_> {
     }
 
     fn text(&self, options: &RenderOptions) -> Option<String> {
-        let header = self.header().map(|line| fitted(&plain(&line), options.width)).concat();
+        let header =
+            self.header().map(|line| wrap_with_indent(&plain(&line), options.width)).concat();
         let tables = self.sections(&self.columns, &self.columns, options);
         let parts = std::iter::once(header).chain(tables.iter().map(|table| table.render(options)));
         Some(parts.collect::<Vec<_>>().join("\n"))

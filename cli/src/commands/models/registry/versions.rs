@@ -124,5 +124,5 @@ pub(super) async fn update(args: UpdateArgs, env: &CommandContext) -> Result<()>
     env.printer.note(&format!("updated {name}@{}", version.version));
     let mut document = json_of("ModelVersion", &version)?;
     document["name"] = json!(name.as_str());
-    env.printer.answer(&document)
+    env.printer.show_if_structured(&document)
 }

@@ -44,18 +44,18 @@ pub(super) fn print(
             Ok(())
         }
         DiagnosticFormat::Json => {
-            env.printer.data(format!("{:#}\n", json_list(diagnostics)).as_bytes())
+            env.printer.write_stdout(format!("{:#}\n", json_list(diagnostics)).as_bytes())
         }
         DiagnosticFormat::Github => {
             let lines: String = diagnostics
                 .iter()
                 .map(|diagnostic| format_github_annotation(name, diagnostic))
                 .collect();
-            env.printer.data(lines.as_bytes())
+            env.printer.write_stdout(lines.as_bytes())
         }
-        DiagnosticFormat::Sarif => {
-            env.printer.data(format!("{:#}\n", build_sarif_report(name, diagnostics)).as_bytes())
-        }
+        DiagnosticFormat::Sarif => env
+            .printer
+            .write_stdout(format!("{:#}\n", build_sarif_report(name, diagnostics)).as_bytes()),
     }
 }
 

@@ -99,7 +99,7 @@ impl RunComparison {
         let named_column = |title: &str| Column::named(title, title);
 
         if labels.len() > RUN_COLUMNS_MAX.max(params.len()) {
-            let columns = [Column::whole("RUN"), Column::new("STATE")].into_iter();
+            let columns = [Column::untruncated("RUN"), Column::new("STATE")].into_iter();
             let columns = columns.chain(params.iter().map(|(name, _)| named_column(name)));
             let mut table = Table::new(Vec::from_iter(columns), "");
             for (index, label) in labels.iter().enumerate() {
@@ -111,7 +111,7 @@ impl RunComparison {
             return table;
         }
 
-        let columns = [Column::whole("RUN")]
+        let columns = [Column::untruncated("RUN")]
             .into_iter()
             .chain(labels.iter().map(|label| named_column(label)));
         let mut table = Table::new(Vec::from_iter(columns), "");
@@ -132,9 +132,9 @@ impl RunComparison {
             metrics.values().flatten().all(|run_curve| run_curve.curve.lower_is_better.is_some());
         let columns = [
             Column::new("METRIC"),
-            Column::whole("RUN"),
-            Column::whole("LAST"),
-            Column::whole("BEST"),
+            Column::untruncated("RUN"),
+            Column::untruncated("LAST"),
+            Column::untruncated("BEST"),
             Column::new("AT STEP"),
             Column::wide_if("MIN", has_direction),
             Column::wide_if("MAX", has_direction),

@@ -63,8 +63,8 @@ impl LogFormatter {
 
     /// Chooses the prefix mode and label width for a run or a part of it, before the first line is
     /// printed. Call it again as more of the run becomes known; the width only grows.
-    pub(crate) fn expect(&mut self, run: &v1::Run, part: Option<&RunTarget>) {
-        let is_whole_run = part.is_none_or(|target| target.rest.is_empty());
+    pub(crate) fn fit_prefixes_to(&mut self, run: &v1::Run, part: Option<&RunTarget>) {
+        let is_whole_run = part.is_none_or(|target| target.subpath.is_empty());
         let tasks = run
             .stages
             .iter()
@@ -87,7 +87,7 @@ impl LogFormatter {
         // Count stages too: those without tasks will get some later, and so will a sweep.
         let is_sweep = |stage: &v1::Stage| {
             stage.sweep.is_some()
-                && (is_whole_run || part.is_some_and(|part| part.rest == stage.name))
+                && (is_whole_run || part.is_some_and(|part| part.subpath == stage.name))
         };
         if task_count > 1 || is_whole_run && run.stages.len() > 1 || run.stages.iter().any(is_sweep)
         {
@@ -101,12 +101,12 @@ impl LogFormatter {
     }
 
     /// Sets whether output is buffered until a line is complete.
-    pub(crate) fn whole(self, whole_lines: bool) -> Self {
+    pub(crate) fn whole_lines(self, whole_lines: bool) -> Self {
         Self { whole_lines, ..self }
     }
 
     /// Prefixes every line with its worker from now on.
-    pub(crate) fn named(&mut self) {
+    pub(crate) fn always_prefix(&mut self) {
         self.prefix = PrefixMode::Always;
     }
 

@@ -28,7 +28,7 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
-    let (a, b) = (client.target(&args.a).await?, client.target(&args.b).await?);
+    let (a, b) = (client.resolve_target(&args.a).await?, client.resolve_target(&args.b).await?);
     let (key_a, key_b) = (a.key(), b.key());
     let (metrics_a, metrics_b) = tokio::try_join!(
         fetch_metrics(client, &key_a, &args.names, POINTS),
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn metrics_diff_joins_series_by_stage_and_name() {
-        let target = |run: &str, rest: &str| RunTarget { run: run.into(), rest: rest.into() };
+        let target = |run: &str, rest: &str| RunTarget { run: run.into(), subpath: rest.into() };
         let a = [series("d-1/train", "loss", &[2.0, 0.5]), series("d-1/train", "old", &[1.0])];
         let b = [series("d-2/train", "loss", &[0.25]), series("d-2/eval", "acc", &[0.9])];
         let whole = rows(last_values(&a, &target("d-1", "")), last_values(&b, &target("d-2", "")));

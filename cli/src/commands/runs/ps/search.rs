@@ -138,7 +138,7 @@ impl Printable for FoundRuns {
             return run_table(items.iter().flat_map(|item| &item.run), self.empty_message, options);
         }
 
-        let mut columns = vec![Column::whole(if self.is_mlflow { "ID" } else { "NAME" })];
+        let mut columns = vec![Column::untruncated(if self.is_mlflow { "ID" } else { "NAME" })];
         let default_titles: &[&'static str] = match (self.has_chosen_columns, self.is_mlflow) {
             (true, _) => &[],
             (false, true) => &["NAME", "EXPERIMENT", "STATE", "AGE", "TOOK", "BY"],

@@ -33,7 +33,7 @@ pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> 
     if let Some(nodes) = source.nodes {
         stage.insert("nodes".into(), json!(nodes));
     }
-    if let Some(limit) = &source.limit {
+    if let Some(limit) = &source.stage_timeout {
         stage.insert("timeout".into(), json!(limit));
     }
     if let Some(python) = &source.python {
@@ -55,7 +55,7 @@ pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> 
     stage.insert("cache".into(), json!(false));
     let version = source.pipeline_version.unwrap_or(1);
     // The CLI's own scripts are written for `sh`, whose pipes may end early.
-    if source.is_own_script && version >= 2 {
+    if source.is_builtin_script && version >= 2 {
         stage.insert("shell".into(), json!("sh"));
     }
 
@@ -173,7 +173,7 @@ mod tests {
     fn a_script_may_have_a_time_limit() {
         let source = RunSourceArgs {
             command: vec!["true".into()],
-            limit: Some("2h".into()),
+            stage_timeout: Some("2h".into()),
             ..RunSourceArgs::default()
         };
         let text = pipeline(&source, Path::new("/x/y")).expect("is written");

@@ -12,7 +12,7 @@ use crate::commands::runs::logs::LogFormatter;
 /// How an attachment to a run ended.
 pub(crate) enum AttachOutcome {
     /// The run finished, or reached the awaited state.
-    Over(Box<v1::Run>),
+    Completed(Box<v1::Run>),
     /// The user detached with Ctrl-C.
     Detached(ExitOutcome),
 }
@@ -26,7 +26,7 @@ pub(super) async fn attach(
     shows_logs: bool,
     timeout: Option<Duration>,
 ) -> Result<AttachOutcome> {
-    attached(
+    follow_until_detached(
         env,
         progress,
         run,
@@ -37,7 +37,7 @@ pub(super) async fn attach(
 }
 
 /// Awaits `following`, Ctrl-C or `timeout`, whichever comes first. None of them stops the run.
-pub(crate) async fn attached(
+pub(crate) async fn follow_until_detached(
     env: &CommandContext,
     progress: &Progress,
     run: &str,
@@ -48,7 +48,7 @@ pub(crate) async fn attached(
     let timeout = timeout.unwrap_or(Duration::MAX).min(Duration::from_secs(86_400 * 365));
     let outcome = tokio::select! {
         // All branches are cancel-safe: following a run is read-only.
-        result = Box::pin(following) => result.map(|run| AttachOutcome::Over(Box::new(run))),
+        result = Box::pin(following) => result.map(|run| AttachOutcome::Completed(Box::new(run))),
         _ = tokio::signal::ctrl_c() => Ok(AttachOutcome::Detached(ExitOutcome::of(CliErrorKind::Interrupted))),
         () = tokio::time::sleep(timeout) => {
             let waited = humantime::format_duration(timeout);
@@ -71,12 +71,12 @@ async fn follow_run(
     run: &str,
     shows_logs: bool,
 ) -> Result<v1::Run> {
-    let mut stages = progress.stages();
-    let mut formatter = LogFormatter::new(&env.printer).whole(progress.is_live());
+    let mut stages = progress.stage_bars();
+    let mut formatter = LogFormatter::new(&env.printer).whole_lines(progress.is_live());
 
     // Settle the prefixes before the first line, so that all lines have the same layout.
     let initial = client.run(run).await?;
-    formatter.expect(&initial, None);
+    formatter.fit_prefixes_to(&initial, None);
     for stage in initial.stages.iter().filter(|stage| shows_logs && stage.sweep.is_some()) {
         let (run, stage) = (plain(run), plain(&stage.name));
         progress.line(&format!(
@@ -86,24 +86,24 @@ async fn follow_run(
 
     let mut latest = None;
     let mut updates = if shows_logs { client.follow(run) } else { client.follow_state(run) };
-    while let Some(update) = stages.until(updates.next()).await {
+    while let Some(update) = stages.redraw_until(updates.next()).await {
         match update? {
             RunUpdate::Run(current) => {
-                formatter.expect(&current, None);
+                formatter.fit_prefixes_to(&current, None);
                 stages.update(&current);
                 latest = Some(*current);
             }
-            RunUpdate::Waits(explanation) => stages.waits(&explanation),
+            RunUpdate::WaitReason(explanation) => stages.show_wait_reason(&explanation),
             RunUpdate::Log(record) => {
                 let text = formatter.push(&record);
                 if !text.is_empty() {
-                    progress.data(&text)?;
+                    progress.write_stdout(&text)?;
                 }
             }
         }
     }
 
-    progress.data(&formatter.finish())?;
+    progress.write_stdout(&formatter.finish())?;
     match latest {
         Some(run) if is_finished(&run.state) => Ok(run),
         _ => client.wait(run, None).await,
@@ -120,12 +120,12 @@ fn detach_message(run: &str) -> String {
 
 /// Returns the run's start time. For a run restored entirely from the cache, this is its submission
 /// time.
-pub(super) fn began(run: &v1::Run) -> u64 {
+pub(super) fn start_time_ms(run: &v1::Run) -> u64 {
     if run.started_ms > 0 { run.started_ms } else { run.created_ms.max(1) }
 }
 
 /// Summarizes a finished run in one line: its state, duration and reason.
-pub(super) fn ended(run: &v1::Run) -> String {
+pub(super) fn summary_line(run: &v1::Run) -> String {
     let reason =
         if run.reason.is_empty() { String::new() } else { format!(": {}", plain(&run.reason)) };
     format!(
@@ -133,6 +133,6 @@ pub(super) fn ended(run: &v1::Run) -> String {
         glyph(&run.state),
         plain(&run.name),
         plain(run_state_label(run)),
-        duration(run.ended_ms, began(run), run.ended_ms)
+        duration(run.ended_ms, start_time_ms(run), run.ended_ms)
     )
 }

@@ -146,7 +146,8 @@ mod tests {
         let at = lines.len() as u64;
         let mut script = FakeScript::default();
         script.logs.push_back(vec![record(0, &lines), record(at, "\u{1b}[31mred\u{1b}[0m")]);
-        let client = Client::over(FakeCoordinator::start(script).await.channel, None, "default");
+        let client =
+            Client::from_channel(FakeCoordinator::start(script).await.channel, None, "default");
         let ends = collect(&client, &run(&["succeeded", "failed"])).await;
         let [end] = ends.as_slice() else { panic!("{ends:?}") };
         assert_eq!(end.task, "digits-1/failed");
@@ -158,7 +159,8 @@ mod tests {
     async fn a_deploy_stage_shows_the_log_of_its_servers() {
         let mut script = FakeScript::default();
         script.logs.push_back(vec![record(0, "no module named torch\n")]);
-        let client = Client::over(FakeCoordinator::start(script).await.channel, None, "default");
+        let client =
+            Client::from_channel(FakeCoordinator::start(script).await.channel, None, "default");
         let mut run = run(&["failed"]);
         run.stages[0].kind = "deploy".into();
         run.stages[0].tasks[0].attempts.clear();
@@ -171,7 +173,8 @@ mod tests {
     async fn a_log_that_cannot_be_read_is_left_out() {
         let mut script = FakeScript::default();
         script.logs.push_back(vec![Err(tonic::Status::not_found("gone"))]);
-        let client = Client::over(FakeCoordinator::start(script).await.channel, None, "default");
+        let client =
+            Client::from_channel(FakeCoordinator::start(script).await.channel, None, "default");
         assert!(collect(&client, &run(&["error"])).await.is_empty());
     }
 

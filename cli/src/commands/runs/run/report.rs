@@ -6,14 +6,14 @@ use std::borrow::Cow;
 use runyard_client::Client;
 use runyard_errors::{CliErrorKind, Result};
 use runyard_output::{
-    Printable, RenderOptions, Table, best_trial_facts, bytes, duration, escape_markdown as escape,
-    format_money, glyph, join_lines, json_of, number, sweep_words,
+    Printable, RenderOptions, Table, best_trial_facts, bytes, describe_sweep_progress, duration,
+    escape_markdown as escape, format_money, glyph, join_lines, json_of, number,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
 use super::failure_logs::{self, FailureLogTail};
-use crate::commands::inspect::describe::{RunView, commit, listed_tasks, trigger_facts};
+use crate::commands::inspect::describe::{RunView, listed_tasks, short_commit, trigger_facts};
 
 /// A finished run with its gate decisions and failure logs.
 pub(super) struct RunReport {
@@ -77,7 +77,11 @@ impl RunReport {
         for stage in self.run.stages.iter().filter(|stage| !stage.tasks.is_empty()) {
             let Some(sweep) = &stage.sweep else { continue };
             let name = format!("{}/{}", self.run.name, stage.name);
-            out.push_str(&format!("\n### Sweep {}: {}\n\n", escape(&name), sweep_words(sweep)));
+            out.push_str(&format!(
+                "\n### Sweep {}: {}\n\n",
+                escape(&name),
+                describe_sweep_progress(sweep)
+            ));
             for (label, text) in best_trial_facts(sweep) {
                 out.push_str(&format!("- **{label}**: {}\n", escape(&text)));
             }
@@ -139,7 +143,7 @@ impl RunReport {
             "\n**Cost**: {price}{} of GPU time, {} of CPU time, {} of wall-clock time.\n",
             duration(0, 1, run.device_ms + 1),
             duration(0, 1, run.cpu_ms + 1),
-            duration(run.ended_ms, super::attach::began(run), run.ended_ms)
+            duration(run.ended_ms, super::attach::start_time_ms(run), run.ended_ms)
         );
 
         if !cached.is_empty() {
@@ -158,7 +162,7 @@ impl RunReport {
 
         let mut facts = vec![format!("run {}", escape(&run.name))];
         if !git.commit.is_empty() {
-            let branch = format!("commit {} on {}", commit(&git), git.branch);
+            let branch = format!("commit {} on {}", short_commit(&git), git.branch);
             facts.push(format!("{} ({})", escape(&branch), escape(&git.subject)));
         }
         if !run.code_root.is_empty() {

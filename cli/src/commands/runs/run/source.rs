@@ -90,7 +90,7 @@ pub(crate) struct RunSourceArgs {
     /// Timeout of a script's stage. Not a flag, because `run --timeout` limits how long the client
     /// waits.
     #[arg(skip)]
-    pub(super) limit: Option<String>,
+    pub(super) stage_timeout: Option<String>,
     /// Keep a file or directory that the command writes, as an output named NAME
     #[arg(long = "out", value_name = "NAME=PATH", requires = "command")]
     pub(super) outputs: Vec<String>,
@@ -100,7 +100,7 @@ pub(crate) struct RunSourceArgs {
     pub(super) pipeline_version: Option<u32>,
     /// Whether `command` is a script of the CLI, not the user's command.
     #[arg(skip)]
-    pub(super) is_own_script: bool,
+    pub(super) is_builtin_script: bool,
     /// Command to run instead of a pipeline file
     #[arg(last = true, value_name = "COMMAND")]
     pub(super) command: Vec<String>,
@@ -123,10 +123,10 @@ impl RunSourceArgs {
             cpus,
             memory,
             python,
-            limit,
+            stage_timeout: limit,
             command,
             pipeline_version,
-            is_own_script: true,
+            is_builtin_script: true,
             ..Self::default()
         }
     }
@@ -141,13 +141,13 @@ impl RunSourceArgs {
             self.pipeline_for_command(env)?
         };
 
-        let only = submission::select(&file.pipeline, self)?;
+        let only = submission::select_stages(&file.pipeline, self)?;
         file.report(env, human, &file.findings(&only, Severity::Error))?;
 
         if self.command.is_empty() {
-            let upgrade = file.next("validate --upgrade");
+            let upgrade = file.command_line("validate --upgrade");
             file.print_version_1_warnings(env, &format!("switch to version 2 with `{upgrade}`"));
-        } else if !self.is_own_script {
+        } else if !self.is_builtin_script {
             file.print_version_1_warnings(env, "switch to version 2 with `--pipeline-version 2`");
         }
         Ok(file)

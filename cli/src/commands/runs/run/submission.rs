@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost_reflect::prost::Message as _;
-use runyard_client::{Client, CommandContext, new_key, retry};
+use runyard_client::{Client, CommandContext, new_idempotency_key, retry};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, bytes, count, plain};
 use runyard_pipeline::{ParamError, Pipeline, Selection};
@@ -18,7 +18,7 @@ use crate::commands::pipelines::ungated_deploys::ungated_deploy_warnings;
 const NO_PROMOTE_STATE_VERSION: u32 = 4;
 
 /// Uploads the code and inputs that the run needs, and returns the submit request.
-pub(crate) async fn submission(
+pub(crate) async fn prepare_submission(
     client: &Client,
     env: &CommandContext,
     progress: &Progress,
@@ -32,7 +32,7 @@ pub(crate) async fn submission(
     let snapshot = client.upload_code_snapshot(&folder, &env.paths, progress).await?;
     let mut sent_bytes = snapshot.sent_bytes;
     for path in input_paths {
-        let input = client.send_input(&folder, &path, &env.paths, progress).await?;
+        let input = client.upload_input(&folder, &path, &env.paths, progress).await?;
         sent_bytes += input.sent_bytes;
         request.files.insert(path, input.root);
     }
@@ -56,7 +56,7 @@ pub(crate) struct UploadEstimate {
 }
 
 /// Builds the request for a plan. Everything is hashed locally; nothing is uploaded.
-pub(crate) async fn planned(
+pub(crate) async fn prepare_plan(
     client: &Client,
     env: &CommandContext,
     progress: &Progress,
@@ -108,7 +108,7 @@ async fn build_request_without_files(
     source: &RunSourceArgs,
 ) -> Result<(v1::SubmitRequest, BTreeSet<String>)> {
     let params = parse_params(&file.pipeline, &source.params)?;
-    let only_stages = select(&file.pipeline, source)?;
+    let only_stages = select_stages(&file.pipeline, source)?;
     if source.no_promote {
         let status = retry(|| async { client.fleet().status(v1::StatusRequest {}).await }).await?;
         check_no_promote_supported(status.state_version)?;
@@ -120,7 +120,7 @@ async fn build_request_without_files(
         &with_cached_upstream_stages(&file.pipeline, &only_stages),
     );
     let upgrade_hint = if source.command.is_empty() {
-        file.next("validate --upgrade")
+        file.command_line("validate --upgrade")
     } else {
         "--pipeline-version 2".to_owned()
     };
@@ -141,7 +141,7 @@ async fn build_request_without_files(
 
     let request = v1::SubmitRequest {
         project: client.project.clone(),
-        idempotency_key: new_key(),
+        idempotency_key: new_idempotency_key(),
         pipeline: file.text.clone(),
         file_name: file.name(),
         params,
@@ -248,7 +248,7 @@ fn parse_params(pipeline: &Pipeline, assignments: &[String]) -> Result<BTreeMap<
 }
 
 /// Returns the stages selected by `--stage`, `--from` and `--only`. An empty list means all stages.
-pub(super) fn select(pipeline: &Pipeline, source: &RunSourceArgs) -> Result<Vec<String>> {
+pub(super) fn select_stages(pipeline: &Pipeline, source: &RunSourceArgs) -> Result<Vec<String>> {
     let selection = Selection {
         stages: source.stage.clone(),
         from: source.from.clone(),

@@ -10,7 +10,7 @@ use runyard_types::DurationMs;
 use serde_json::Value;
 
 use super::HOUR_MS;
-use crate::commands::inspect::describe::fields;
+use crate::commands::inspect::describe::format_fields;
 
 /// Maximum number of rows in the table of the best so far.
 const IMPROVEMENTS_SHOWN: usize = 8;
@@ -166,7 +166,7 @@ impl SweepView {
         options: &RenderOptions,
     ) -> Table {
         let score = Column::named(&self.progress.metric, "value");
-        let mut columns = vec![Column::whole("TRIAL"), Column::whole("STATUS"), score];
+        let mut columns = vec![Column::untruncated("TRIAL"), Column::untruncated("STATUS"), score];
         columns.extend(params.iter().map(|name| Column::named(name, &format!("params.{name}"))));
         columns.extend([
             Column::new("TOOK"),
@@ -217,7 +217,7 @@ impl Printable for SweepView {
     }
 
     fn text(&self, options: &RenderOptions) -> Option<String> {
-        let mut text = fields(&self.facts());
+        let mut text = format_fields(&self.facts());
         if self.trials > 0 {
             text.push_str(&format!("\n{}", self.table(options).render(options)));
         }

@@ -100,7 +100,7 @@ impl Net {
             }
             if let (None, Some(leader)) = (asked_at, net.leader()) {
                 asked_at = Some(leader);
-                net.step(leader, RaftInput::Change { id, change });
+                net.step(leader, RaftInput::ChangeMembership { id, change });
             }
             false
         });
@@ -145,7 +145,7 @@ impl Net {
     pub(crate) fn carry_out(&mut self, who: usize, effects: StepEffects<usize>) {
         let from = self.members[who].id;
         for envelope in effects.messages {
-            if envelope.names_snapshot {
+            if envelope.offers_snapshot {
                 // The file transfer is not under test here, so it always succeeds.
                 let sent = RaftInput::SnapshotSent { to: envelope.to, arrived: true };
                 let more = self.peer(who).step([sent]).expect("the disk works");

@@ -22,10 +22,10 @@ pub(crate) struct Wire {
 
 impl RaftTransport for Wire {
     fn send(&self, envelope: OutboundMessage) {
-        let inlet = |peer| Some(self.peers.lock().expect("no panic").get(&peer)?.inlet());
+        let inlet = |peer| Some(self.peers.lock().expect("no panic").get(&peer)?.input_sender());
         match (inlet(envelope.to), inlet(self.own)) {
             (Some(to), _) => to.receive(envelope.bytes),
-            (None, Some(own)) => own.unreachable(envelope.to),
+            (None, Some(own)) => own.report_unreachable(envelope.to),
             (None, None) => {}
         }
     }
@@ -35,15 +35,15 @@ impl RaftTransport for Wire {
         let (Some(source), own) = (source, self.own) else { return };
         let mut half_way = self.half_way.clone();
         thread::spawn(move || {
-            while !download.is_whole() {
-                let is_there = download.arrived() >= download.mark().bytes / 2;
+            while !download.is_complete() {
+                let is_there = download.received_bytes() >= download.meta().bytes / 2;
                 if half_way.take_if(|_| is_there).is_some_and(|half_way| half_way(own)) {
-                    return source.inlet().report_snapshot_delivery(own, false);
+                    return source.input_sender().report_snapshot_delivery(own, false);
                 }
-                let Ok(file) = source.snapshot_file(download.mark()) else {
-                    return source.inlet().report_snapshot_delivery(own, false);
+                let Ok(file) = source.snapshot_file(download.meta()) else {
+                    return source.input_sender().report_snapshot_delivery(own, false);
                 };
-                let piece = file.read(download.arrived(), 1_000).expect("read");
+                let piece = file.read(download.received_bytes(), 1_000).expect("read");
                 download.write(&piece).expect("written");
             }
             download.finish().expect("it is what was named");

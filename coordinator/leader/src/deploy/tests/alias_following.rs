@@ -263,7 +263,7 @@ fn a44_gateway_report_from_before_restore_does_not_apply_to_new_revision() {
     play.state.rebootstrap(None);
     play.promote(3);
     let deployment = play.now();
-    let new = deployment.rolling().expect("it starts");
+    let new = deployment.rolling_revision().expect("it starts");
     let now = play.state.clock.elapsed.0;
     let due = next_command(&play.live, now, &play.state, &deployment, new).0;
     assert!(due.is_none(), "nobody has said anything of it: {due:?}");

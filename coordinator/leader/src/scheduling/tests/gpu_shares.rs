@@ -5,7 +5,7 @@ use runyard_state::{Command, ReportWorkers, WorkerStep};
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{AttemptKey, WorkerKey};
 
-use crate::scheduling::placement::{cluster, emptied, without};
+use crate::scheduling::placement::{cluster_snapshot, without_allocations, without_attempts};
 
 /// Returns a node whose only device is shared by `s-1/a` with 0.5 and `s-1/b` with 20 of 80 GiB.
 fn shared() -> (StateFixture, AttemptKey) {
@@ -32,10 +32,13 @@ fn shares(fleet: &ClusterSnapshot) -> Vec<u32> {
 #[test]
 fn removing_a_sharer_from_the_snapshot_keeps_its_neighbour() {
     let (env, _) = shared();
-    let fleet = cluster(&env.state);
+    let fleet = cluster_snapshot(&env.state);
     assert_eq!(shares(&fleet), [500, 250]);
-    assert_eq!(shares(&without(&env.state, fleet.clone(), |key, _| *key == task("s-1/a"))), [250]);
-    assert!(shares(&emptied(fleet)).is_empty());
+    assert_eq!(
+        shares(&without_attempts(&env.state, fleet.clone(), |key, _| *key == task("s-1/a"))),
+        [250]
+    );
+    assert!(shares(&without_allocations(fleet)).is_empty());
 }
 
 #[test]
@@ -44,7 +47,7 @@ fn wedged_sharer_withholds_the_device() {
     let step = WorkerStep::Wedged { reason: "python survived SIGKILL".into() };
     let items = vec![(WorkerKey { attempt, rank: 0 }, step)];
     env.ok(Command::ReportWorkers(ReportWorkers { node: "n1".parse().expect("a name"), items }));
-    let fleet = cluster(&env.state);
+    let fleet = cluster_snapshot(&env.state);
     let device = &fleet.nodes.values().next().expect("a node").devices[0];
     assert_eq!(device.withheld.as_deref(), Some("s-1/a.1:0 cannot be killed"));
     assert_eq!(shares(&fleet), [250]);

@@ -10,9 +10,9 @@ use runyard_state::{
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{AttemptKey, Cause, DurationMs, Outcome, ProjectName};
 
-use crate::scheduling::demands::demands;
-use crate::scheduling::placement::{place, present};
-use crate::scheduling::preempt::make_room;
+use crate::scheduling::demands::ready_demands;
+use crate::scheduling::placement::{connected_cluster, place_queued_tasks};
+use crate::scheduling::preempt::preemption_commands;
 use crate::scheduling::queue_report::queue_report;
 use crate::{AgentCapabilities, LeaderSoftState};
 
@@ -23,7 +23,7 @@ struct SharedCluster {
 }
 
 fn new_leader() -> LeaderSoftState {
-    let live = LeaderSoftState::by(|| 0);
+    let live = LeaderSoftState::with_clock(|| 0);
     let can = AgentCapabilities { new_pipelines: true, ..AgentCapabilities::default() };
     live.open_session(&"n1".parse().expect("a name"), tokio::sync::mpsc::channel(1).0, can);
     live
@@ -64,7 +64,9 @@ impl SharedCluster {
     /// Applies a pass, and returns the tasks that it placed.
     fn pass(&mut self) -> Vec<String> {
         let mut placed = Vec::new();
-        for command in place(&self.live, &self.env.state, self.env.state.clock.elapsed).0.concat() {
+        for command in
+            place_queued_tasks(&self.live, &self.env.state, self.env.state.clock.elapsed).0.concat()
+        {
             if let Command::Place(placements) = &command {
                 placed.extend(placements.iter().map(|one| one.task.to_string()));
             }
@@ -78,8 +80,9 @@ impl SharedCluster {
     fn preempt(&mut self) -> Vec<AttemptKey> {
         let state = &self.env.state;
         let now = DurationMs(state.clock.elapsed.0 + 60_000);
-        let queue = demands(state, now, usize::MAX).list;
-        let commands = make_room(state, now, &present(&self.live, state, now), &queue);
+        let queue = ready_demands(state, now, usize::MAX).demands;
+        let commands =
+            preemption_commands(state, now, &connected_cluster(&self.live, state, now), &queue);
         let mut all = Vec::new();
         for command in commands.unwrap_or_default() {
             if let Command::Preempt(Preempt { victims, .. }) = &command {
@@ -193,7 +196,7 @@ fn borrower_is_preempted_when_it_alone_is_in_the_way_even_after_a_failover() {
     assert_eq!(kind, "work that borrowed its reserved resources");
     assert!(cluster.pass().is_empty());
     let reason = cluster.leave(victim);
-    assert_eq!(reason, "gives its place to large-1/s, whose reserved resources it borrowed");
+    assert_eq!(reason, "preempted by large-1/s, whose reserved resources it borrowed");
     assert_eq!(cluster.pass(), ["large-1/s"]);
 }
 

@@ -65,7 +65,7 @@ fn retry_reruns_the_gate_if_the_alias_went_back_to_another_trial() {
         it.succeed(attempt, "none", 0.0);
         let stage = it.run().pipeline.stage("gate").expect("a stage");
         let StageKind::Gate(gate) = &stage.kind else { panic!("not a gate") };
-        let promote = crate::promotion(&it.env.state, it.run(), gate).expect("a model");
+        let promote = crate::gate_promotion(&it.env.state, it.run(), gate).expect("a model");
         assert_eq!(promote.as_ref().map(|promotion| &promotion.from), Some(&task("p-1/s[1]")));
         it.apply(Command::DecideGate(Box::new(DecideGate {
             task: task("p-1/gate"),

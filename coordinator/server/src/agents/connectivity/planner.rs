@@ -9,7 +9,7 @@ use runyard_proto::agent::WayReport;
 use runyard_scheduler::DEFAULT_NETWORK;
 use runyard_state::entity::{Liveness, Node};
 use runyard_state::{SetUnreachableNodes, State};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::{NodeName, WorkerKey};
 
 /// On each of its networks, a node is probed against this many nodes after it in name order, and as
@@ -22,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Retry delay after a first failure, which may be transient.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
 /// Number of consecutive failures that mark a path as blocked.
-pub(super) const SURE: u32 = 2;
+pub(super) const FAILURES_TO_BLOCK: u32 = 2;
 /// Maximum stored length of the agent's failure message.
 const FAILURE_BYTES_MAX: usize = 200;
 /// Bytes sent to measure bandwidth: a thirtieth of a second on a gigabit link.
@@ -55,34 +55,39 @@ pub(super) struct PathProbeResult {
     /// Message of the last failure.
     last_failure: String,
     /// The last measured bandwidth, in bytes per second; 0 if never measured.
-    pub(super) speed: u64,
+    pub(super) bandwidth: u64,
     /// The highest bandwidth measured so far.
-    pub(super) best: u64,
+    pub(super) best_bandwidth: u64,
 }
 
 impl PathProbeResult {
     /// Returns `previous` updated with a probe's `report`, which is `None` if the probe was
     /// inconclusive.
-    pub(super) fn after(
+    pub(super) fn updated(
         previous: Option<Self>,
         report: Option<WayReport>,
         probed_at: Instant,
     ) -> Self {
-        let initial =
-            Self { probed_at, failures: None, last_failure: String::new(), speed: 0, best: 0 };
+        let initial = Self {
+            probed_at,
+            failures: None,
+            last_failure: String::new(),
+            bandwidth: 0,
+            best_bandwidth: 0,
+        };
         let mut result = Self { probed_at, ..previous.unwrap_or(initial) };
         let Some(WayReport { failed, bytes_per_second, .. }) = report else { return result };
 
         if !failed.is_empty() {
             result.failures = Some(result.failures.unwrap_or(0).saturating_add(1));
-            result.last_failure = shortened(&failed, FAILURE_BYTES_MAX);
+            result.last_failure = truncate_with_ellipsis(&failed, FAILURE_BYTES_MAX);
             return result;
         }
 
         result.failures = Some(0);
         if bytes_per_second > 0 {
-            result.speed = bytes_per_second;
-            result.best = result.best.max(bytes_per_second);
+            result.bandwidth = bytes_per_second;
+            result.best_bandwidth = result.best_bandwidth.max(bytes_per_second);
         }
         result
     }
@@ -92,12 +97,12 @@ impl PathProbeResult {
     }
 
     fn is_blocked(&self) -> bool {
-        self.failures >= Some(SURE)
+        self.failures >= Some(FAILURES_TO_BLOCK)
     }
 
     /// Returns whether the path has failed, but not yet often enough to be reported.
     fn has_unconfirmed_failure(&self) -> bool {
-        matches!(self.failures, Some(1..SURE))
+        matches!(self.failures, Some(1..FAILURES_TO_BLOCK))
     }
 
     /// Returns when the next probe is due.
@@ -105,14 +110,14 @@ impl PathProbeResult {
         self.probed_at
             + match self.failures {
                 Some(0) => INTERVAL,
-                Some(1..SURE) => CONFIRMATION_DELAY,
+                Some(1..FAILURES_TO_BLOCK) => CONFIRMATION_DELAY,
                 Some(_) | None => RETRY_INTERVAL,
             }
     }
 }
 
 /// Returns the paths to probe.
-pub(super) fn ways(state: &State) -> BTreeSet<NetworkPath> {
+pub(super) fn paths_to_probe(state: &State) -> BTreeSet<NetworkPath> {
     let mut nodes_by_network: BTreeMap<&str, Vec<&Node>> = BTreeMap::new();
     for node in state.nodes.values().filter(|node| is_present(node)) {
         for network in networks(node) {
@@ -152,14 +157,14 @@ fn is_present(node: &Node) -> bool {
 /// Returns the networks on which gangs may use `node`, by the same rule as the scheduler.
 fn networks(node: &Node) -> Vec<&str> {
     if node.networks.is_empty() {
-        return vec![node.reach.behind.as_deref().unwrap_or(DEFAULT_NETWORK)];
+        return vec![node.reach.nat_address.as_deref().unwrap_or(DEFAULT_NETWORK)];
     }
     node.networks.iter().map(String::as_str).collect()
 }
 
 /// Returns the path to probe now and the number of bytes to send. `can_probe` returns whether a node's
 /// agent supports probes, or `None` if the agent is not connected.
-pub(super) fn due(
+pub(super) fn next_due_probe(
     state: &State,
     paths: &BTreeSet<NetworkPath>,
     results: &BTreeMap<NetworkPath, PathProbeResult>,
@@ -241,10 +246,10 @@ pub(super) fn reachability_updates(
 
     let updates = state.nodes.values().filter_map(|node| {
         let reasons = exclusions.remove(&node.name).unwrap_or_default();
-        if reasons == node.apart || reasons.is_empty() && may_keep_finding(node) {
+        if reasons == node.gang_exclusions || reasons.is_empty() && may_keep_finding(node) {
             return None;
         }
-        Some(SetUnreachableNodes { node: node.name.clone(), apart: reasons })
+        Some(SetUnreachableNodes { node: node.name.clone(), gang_exclusions: reasons })
     });
     updates.collect()
 }
@@ -268,7 +273,7 @@ fn choose_exclusions(
     results: &BTreeMap<NetworkPath, PathProbeResult>,
 ) -> BTreeMap<NodeName, BTreeMap<String, String>> {
     let is_excluded = |network: &str, node: &NodeName| {
-        state.nodes.get(node).is_some_and(|node| node.apart.contains_key(network))
+        state.nodes.get(node).is_some_and(|node| node.gang_exclusions.contains_key(network))
     };
     let mut blocked: Vec<(&NetworkPath, &PathProbeResult)> =
         results.iter().filter(|(_, result)| result.is_blocked()).collect();
@@ -340,8 +345,8 @@ mod tests {
                 true => failed("no answer within 3 s"),
                 false => Some(WayReport { bytes_per_second: 100, ..WayReport::default() }),
             };
-            let first = PathProbeResult::after(None, report.clone(), Instant::now());
-            (way.clone(), PathProbeResult::after(Some(first), report, Instant::now()))
+            let first = PathProbeResult::updated(None, report.clone(), Instant::now());
+            (way.clone(), PathProbeResult::updated(Some(first), report, Instant::now()))
         };
         ways.iter().map(found).collect()
     }
@@ -349,28 +354,31 @@ mod tests {
     #[test]
     fn paths_are_probed_one_at_a_time_and_skip_running_gangs() {
         let mut env = three();
-        let (all, now) = (ways(&env.state), Instant::now());
+        let (all, now) = (paths_to_probe(&env.state), Instant::now());
         assert_eq!(all.len(), 6, "each of three with each, both ways: {all:?}");
         let mut known = BTreeMap::new();
-        let (first, _) = due(&env.state, &all, &known, can, now).expect("all are");
-        known.insert(first.clone(), PathProbeResult::after(None, failed("refused"), now));
-        let next = due(&env.state, &all, &known, can, now).expect("the others are");
+        let (first, _) = next_due_probe(&env.state, &all, &known, can, now).expect("all are");
+        known.insert(first.clone(), PathProbeResult::updated(None, failed("refused"), now));
+        let next = next_due_probe(&env.state, &all, &known, can, now).expect("the others are");
         assert_ne!(next.0, first, "it may be better in a moment");
-        let next =
-            due(&env.state, &all, &known, can, now + CONFIRMATION_DELAY).expect("it is, too");
+        let next = next_due_probe(&env.state, &all, &known, can, now + CONFIRMATION_DELAY)
+            .expect("it is, too");
         assert_eq!(next.0, first, "a gang may be on its way there");
         known.clear();
-        while let Some((way, bytes)) = due(&env.state, &all, &known, can, now) {
+        while let Some((way, bytes)) = next_due_probe(&env.state, &all, &known, can, now) {
             assert_eq!(bytes, PROBE_BYTES);
             let report = Some(WayReport::default());
             assert!(
-                known.insert(way, PathProbeResult::after(None, report, now)).is_none(),
+                known.insert(way, PathProbeResult::updated(None, report, now)).is_none(),
                 "it was tried"
             );
         }
         assert_eq!(known.len(), 6);
-        assert!(due(&env.state, &all, &known, can, now + INTERVAL).is_some(), "and again later");
-        assert!(due(&env.state, &all, &BTreeMap::new(), |_| Some(false), now).is_none());
+        assert!(
+            next_due_probe(&env.state, &all, &known, can, now + INTERVAL).is_some(),
+            "and again later"
+        );
+        assert!(next_due_probe(&env.state, &all, &BTreeMap::new(), |_| Some(false), now).is_none());
 
         env.submit(PIPELINE);
         env.queue("t-1/alone", Vec::new());
@@ -381,7 +389,7 @@ mod tests {
                   to: &str| {
             let own = |way: &&NetworkPath| (way.from.as_str(), way.to.as_str()) == (from, to);
             let way: BTreeSet<NetworkPath> = all.iter().filter(own).cloned().collect();
-            due(&env.state, &way, known, can, now + INTERVAL).map(|(_, bytes)| bytes)
+            next_due_probe(&env.state, &way, known, can, now + INTERVAL).map(|(_, bytes)| bytes)
         };
         assert_eq!(of(&env, &known, "n1", "n2"), Some(0), "somebody else needs the network");
         assert_eq!(of(&env, &known, "n2", "n3"), Some(PROBE_BYTES));
@@ -395,8 +403,8 @@ mod tests {
     #[test]
     fn node_is_marked_unreachable_from_peers_until_probes_succeed() {
         let mut env = three();
-        let all = ways(&env.state);
-        let once = PathProbeResult::after(None, failed("refused"), Instant::now());
+        let all = paths_to_probe(&env.state);
+        let once = PathProbeResult::updated(None, failed("refused"), Instant::now());
         assert!(
             !once.is_blocked() && once.next_probe_at() <= Instant::now() + CONFIRMATION_DELAY,
             "it may be chance"
@@ -406,7 +414,10 @@ mod tests {
         let told = reachability_updates(&env.state, &all, &known, can);
         let why = "n1 cannot reach it at 127.0.0.1: no answer within 3 s".to_owned();
         let apart = BTreeMap::from([(String::new(), why)]);
-        assert_eq!(told, [SetUnreachableNodes { node: "n2".parse().expect("a name"), apart }]);
+        assert_eq!(
+            told,
+            [SetUnreachableNodes { node: "n2".parse().expect("a name"), gang_exclusions: apart }]
+        );
         told.into_iter().for_each(|set| drop(env.ok(Command::SetApart(set))));
         assert!(reachability_updates(&env.state, &all, &known, can).is_empty(), "said once");
 
@@ -416,7 +427,7 @@ mod tests {
             &tried(&all, |from, to| (from, to) == ("n2", "n1")),
             can,
         );
-        let words = half.iter().map(|set| (set.node.as_str(), set.apart[""].as_str()));
+        let words = half.iter().map(|set| (set.node.as_str(), set.gang_exclusions[""].as_str()));
         let still = "it cannot reach n1 at 127.0.0.1: no answer within 3 s";
         assert_eq!(words.collect::<Vec<_>>(), [("n2", still)], "it stays the one");
 
@@ -424,7 +435,8 @@ mod tests {
         assert!(reachability_updates(&env.state, &all, &BTreeMap::new(), can).is_empty());
         assert!(reachability_updates(&env.state, &all, &BTreeMap::new(), |_| None).is_empty());
         let open = tried(&all, |_, _| false);
-        let over = |told: Vec<SetUnreachableNodes>| told.len() == 1 && told[0].apart.is_empty();
+        let over =
+            |told: Vec<SetUnreachableNodes>| told.len() == 1 && told[0].gang_exclusions.is_empty();
         assert!(over(reachability_updates(&env.state, &all, &open, can)));
         let too_old = reachability_updates(&env.state, &all, &BTreeMap::new(), |_| Some(false));
         assert!(over(too_old), "nobody would ever look again");
@@ -433,7 +445,7 @@ mod tests {
         for node in ["n1", "n3"].map(|name| name.parse::<NodeName>().expect("a name")) {
             env.ok(Command::SetLiveness(SetLiveness { node, liveness: Liveness::Lost }));
         }
-        let nobody_else = ways(&env.state);
+        let nobody_else = paths_to_probe(&env.state);
         assert!(nobody_else.is_empty());
         assert!(reachability_updates(&env.state, &nobody_else, &BTreeMap::new(), can).is_empty());
         for node in ["n1", "n3"].map(|name| name.parse::<NodeName>().expect("a name")) {
@@ -449,7 +461,7 @@ mod tests {
     #[test]
     fn partition_excludes_as_few_nodes_as_possible() {
         let env = three();
-        let all = ways(&env.state);
+        let all = paths_to_probe(&env.state);
         let of = |is_blocked: fn(&str, &str) -> bool| -> Vec<String> {
             choose_exclusions(&env.state, &tried(&all, is_blocked))
                 .keys()

@@ -52,12 +52,12 @@ async fn decrypt_secrets(
     let run =
         view.state.run(project, run_name).ok_or_else(|| Status::not_found("run not found"))?;
     let secrets = secrets_for_git_lookup(&view.state, run, &subject.secrets, || {
-        let key = ctx.group.encryption_key_for_state(&view.state);
+        let key = ctx.identity.encryption_key_for_state(&view.state);
         key.map_err(|error| Status::internal(error_chain(&error)))
     })?;
 
     let names: Vec<&str> = secrets.iter().map(|secret| secret.name.as_str()).collect();
-    ctx.audit.note(AuditRecord {
+    ctx.audit.record(AuditRecord {
         at_ms: wall_ms(),
         user: format!("node {node}"),
         call: "Agent/Secrets".to_owned(),

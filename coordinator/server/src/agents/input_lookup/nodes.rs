@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use runyard_leader::scheduling::placement::{cluster, emptied};
+use runyard_leader::scheduling::placement::{cluster_snapshot, without_allocations};
 use runyard_leader::soft_state::AgentCapabilities;
 use runyard_pipeline::git_requirements::is_commit;
 use runyard_proto::agent::{SurveyReport, SurveyRequest, to_agent};
@@ -206,10 +206,12 @@ fn candidates(
 ) -> BTreeMap<NodeName, AgentAvailability> {
     let supports = |capabilities: AgentCapabilities| match query.subject {
         FingerprintSubject::Git(_) => capabilities.new_pipelines,
-        FingerprintSubject::Mount { .. } | FingerprintSubject::Image(_) => capabilities.survey,
+        FingerprintSubject::Mount { .. } | FingerprintSubject::Image(_) => {
+            capabilities.fingerprints_mounts
+        }
     };
     let availability_of = |node: &NodeName| {
-        let session = ctx.live.session(node).filter(|session| !session.send.is_closed());
+        let session = ctx.soft_state.session(node).filter(|session| !session.sender.is_closed());
         match session {
             Some(session) if supports(session.capabilities) => AgentAvailability::Connected,
             Some(_) => AgentAvailability::TooOld,
@@ -236,7 +238,7 @@ fn feasible_nodes(state: &State, demand: &Demand) -> Vec<NodeName> {
         !schedule(snapshot, std::slice::from_ref(&demand), &options).placements.is_empty()
     };
 
-    let nodes = emptied(cluster(state)).nodes.into_iter();
+    let nodes = without_allocations(cluster_snapshot(state)).nodes.into_iter();
     let single_node_snapshots = nodes.map(|node| ClusterSnapshot {
         nodes: BTreeMap::from([node]),
         ..ClusterSnapshot::default()
@@ -274,8 +276,12 @@ async fn look_up_on_node(
     }
 
     let request = |ticket| to_agent::Message::Survey(SurveyRequest { ticket, ..lookup_request });
-    let mut ticket =
-        ctx.surveys.tickets.ask(&ctx.live, node, request).await.ok_or_else(disconnected)?;
+    let mut ticket = ctx
+        .fingerprint_lookups
+        .tickets
+        .send_request(&ctx.soft_state, node, request)
+        .await
+        .ok_or_else(disconnected)?;
     loop {
         let report = match tokio::time::timeout(PROGRESS_TIMEOUT, ticket.parts.recv()).await {
             Ok(Some(report)) => report,

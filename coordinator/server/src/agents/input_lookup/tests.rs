@@ -66,12 +66,13 @@ impl LookupFixture {
         }
         let (send, told) = mpsc::channel(64);
         let (ctx, name) = (self.stage.ctx.clone(), name.parse().expect("a name"));
-        let can = AgentCapabilities { survey: surveys, ..AgentCapabilities::default() };
-        let session = ctx.live.open_session(&name, send, can);
+        let can =
+            AgentCapabilities { fingerprints_mounts: surveys, ..AgentCapabilities::default() };
+        let session = ctx.soft_state.open_session(&name, send, can);
         let stop = self.stop.clone();
         // A node that is silent for ten seconds is not asked, so send heartbeats.
         drop(task::spawn("heartbeat", async move {
-            while !stop.is_cancelled() && ctx.live.record_heartbeat(&name, session) {
+            while !stop.is_cancelled() && ctx.soft_state.record_heartbeat(&name, session) {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }));
@@ -131,7 +132,10 @@ impl LookupFixture {
 
     async fn tell(&self, report: SurveyReport) {
         let ticket = report.ticket.clone();
-        assert!(self.stage.ctx.surveys.tickets.deliver(&ticket, report).await, "nobody waits");
+        assert!(
+            self.stage.ctx.fingerprint_lookups.tickets.deliver(&ticket, report).await,
+            "nobody waits"
+        );
     }
 
     /// Reports that the task ran successfully on its node.
@@ -297,7 +301,7 @@ async fn matrix_shares_one_mount_lookup_and_cancelled_run_abandons_it() {
     let unwanted = async {
         let report = SurveyReport { ticket: request.ticket.clone(), ..SurveyReport::default() };
         let ticket = report.ticket.clone();
-        while scene.stage.ctx.surveys.tickets.deliver(&ticket, report.clone()).await {
+        while scene.stage.ctx.fingerprint_lookups.tickets.deliver(&ticket, report.clone()).await {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -315,7 +319,7 @@ async fn stages_arriving_during_mount_lookup_share_the_next_lookup() {
         others.push(scene.submit(READS).await);
     }
     let all_ask = async {
-        while scene.stage.ctx.surveys.with_lookups(|lookups| lookups.len()) < 4 {
+        while scene.stage.ctx.fingerprint_lookups.with_lookups(|lookups| lookups.len()) < 4 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

@@ -4,7 +4,7 @@ use runyard_proto::agent::TailRequest;
 use runyard_types::NodeName;
 use tonic::Status;
 
-use super::reader::{LogReadCursor, LogSink, RETRY, read_live};
+use super::reader::{LogReadCursor, LogSink, RETRY_INTERVAL, read_live};
 use crate::agents::context::LogReaderContext;
 
 /// Sends the buffered log of a node's agent to `sink`. With `follow`, also streams new lines,
@@ -16,12 +16,12 @@ pub(crate) async fn follow_agent_log(
     follow: bool,
     sink: &LogSink,
 ) -> Result<bool, Status> {
-    let mut cursor = LogReadCursor { log: node.to_string(), since_ms, at: 0, sink };
+    let mut cursor = LogReadCursor { log_name: node.to_string(), since_ms, offset: 0, sink };
     loop {
-        match ctx.live.session(node).filter(|session| !session.send.is_closed()) {
+        match ctx.soft_state.session(node).filter(|session| !session.sender.is_closed()) {
             Some(session) => {
                 let request = TailRequest { system: true, follow, ..Default::default() };
-                if !read_live(ctx, &session.send, request, &mut cursor, || false).await {
+                if !read_live(ctx, &session.sender, request, &mut cursor, || false).await {
                     return Ok(false);
                 }
                 if !follow {
@@ -39,7 +39,7 @@ pub(crate) async fn follow_agent_log(
 
         tokio::select! {
             // Both branches are cancel-safe.
-            () = tokio::time::sleep(RETRY) => {}
+            () = tokio::time::sleep(RETRY_INTERVAL) => {}
             () = sink.closed() => return Ok(false),
         }
     }

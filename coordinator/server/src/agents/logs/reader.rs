@@ -19,7 +19,7 @@ use crate::grpc_status;
 
 /// A request to read one worker's log.
 #[derive(Debug, Clone)]
-pub(crate) struct LogPlan {
+pub(crate) struct LogReadPlan {
     pub(crate) worker: WorkerKey,
     pub(crate) from: u64,
     pub(crate) since_ms: u64,
@@ -31,7 +31,7 @@ pub(crate) struct LogPlan {
 pub(crate) type LogSink = mpsc::Sender<Result<LogRecord, Status>>;
 
 /// Retry delay when the agent cannot be reached.
-pub(super) const RETRY: Duration = Duration::from_millis(500);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a live tail may be idle before checking whether the log is complete or the session has
 /// closed.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 2_000 });
@@ -41,9 +41,9 @@ const IDLE_TIMEOUTS_BEFORE_RESEND: u32 = 15;
 /// A reader's position in one log.
 pub(super) struct LogReadCursor<'a> {
     /// The log's name, as sent in its records.
-    pub(super) log: String,
+    pub(super) log_name: String,
     pub(super) since_ms: u64,
-    pub(super) at: u64,
+    pub(super) offset: u64,
     pub(super) sink: &'a LogSink,
 }
 
@@ -53,13 +53,13 @@ pub(super) struct LogReadCursor<'a> {
 /// Returns `false` if the reader has disconnected.
 pub(crate) async fn follow(
     ctx: &LogReaderContext,
-    plan: &LogPlan,
+    plan: &LogReadPlan,
     sink: &LogSink,
 ) -> Result<bool, Status> {
     let mut cursor = LogReadCursor {
-        log: plan.worker.to_string(),
+        log_name: plan.worker.to_string(),
         since_ms: plan.since_ms,
-        at: plan.from,
+        offset: plan.from,
         sink,
     };
     let mut changes = ctx.replicated.watch();
@@ -82,8 +82,8 @@ pub(crate) async fn follow(
         }
         if sealed.complete {
             let end = LogRecord {
-                worker: cursor.log,
-                offset: cursor.at,
+                worker: cursor.log_name,
+                offset: cursor.offset,
                 end: true,
                 ..Default::default()
             };
@@ -92,9 +92,9 @@ pub(crate) async fn follow(
 
         // After a failover, resume following as soon as the agent reconnects.
         let session = if plan.follow && liveness.is_some() && !is_lost {
-            ctx.live.wait_for_session(&node).await
+            ctx.soft_state.wait_for_session(&node).await
         } else {
-            ctx.live.session(&node)
+            ctx.soft_state.session(&node)
         };
         match session {
             Some(session) => {
@@ -108,12 +108,12 @@ pub(crate) async fn follow(
                     let view = ctx.replicated.local_view();
                     view.state.worker(&plan.worker).is_none_or(|(_, worker)| worker.log.complete)
                 };
-                if !read_live(ctx, &session.send, request, &mut cursor, is_complete).await {
+                if !read_live(ctx, &session.sender, request, &mut cursor, is_complete).await {
                     return Ok(false);
                 }
                 // Do not read until no new data arrives: that never happens if the stage keeps
                 // writing.
-                if !plan.follow && (has_ended || cursor.at >= sealed_to(ctx, plan)) {
+                if !plan.follow && (has_ended || cursor.offset >= sealed_to(ctx, plan)) {
                     return Ok(true);
                 }
             }
@@ -125,7 +125,7 @@ pub(crate) async fn follow(
         tokio::select! {
             // Cancel-safe: no branch consumes data.
             changed = changes.changed() => if changed.is_err() { return Ok(false) },
-            () = tokio::time::sleep(RETRY) => {}
+            () = tokio::time::sleep(RETRY_INTERVAL) => {}
             () = sink.closed() => return Ok(false),
         }
     }
@@ -133,23 +133,23 @@ pub(crate) async fn follow(
 
 /// Returns the log's current sealed offset. Earlier data may already be gone from the agent's
 /// spool.
-fn sealed_to(ctx: &LogReaderContext, plan: &LogPlan) -> u64 {
+fn sealed_to(ctx: &LogReaderContext, plan: &LogReadPlan) -> u64 {
     ctx.replicated.local_view().state.worker(&plan.worker).map_or(0, |(_, worker)| worker.log.to)
 }
 
 async fn read_sealed(
     ctx: &LogReaderContext,
-    plan: &LogPlan,
+    plan: &LogReadPlan,
     sealed: &SealProgress,
     cursor: &mut LogReadCursor<'_>,
 ) -> Result<bool, Status> {
-    if cursor.at >= sealed.to {
+    if cursor.offset >= sealed.to {
         return Ok(true);
     }
 
     let project = plan.worker.attempt.task.project.clone();
-    let segments = segments_from(&ctx.store, &project, sealed.manifest, cursor.at);
-    for segment_ref in segments.map_err(grpc_status::list)? {
+    let segments = segments_from(&ctx.store, &project, sealed.manifest, cursor.offset);
+    for segment_ref in segments.map_err(grpc_status::manifest_chain)? {
         let store = ctx.store.clone();
         let project = project.clone();
         let digest = segment_ref.digest;
@@ -159,7 +159,7 @@ async fn read_sealed(
             .map_err(grpc_status::store)?;
 
         let segment = Segment::open(bytes).map_err(|error| Status::data_loss(error.to_string()))?;
-        for record in segment.records_from(cursor.at) {
+        for record in segment.records_from(cursor.offset) {
             let record = record.map_err(|error| Status::data_loss(error.to_string()))?;
             if !cursor.send(record).await {
                 return Ok(false);
@@ -181,9 +181,9 @@ pub(super) async fn read_live(
     // The agent's `Tail` request may get lost, so ask again after a timeout.
     let mut idle_timeouts_max = IDLE_TIMEOUTS_BEFORE_RESEND;
     loop {
-        let mut tail = ctx.tails.open();
+        let mut tail = ctx.log_tails.open();
         let request =
-            TailRequest { ticket: tail.name.clone(), from: cursor.at, ..template.clone() };
+            TailRequest { ticket: tail.id.clone(), from: cursor.offset, ..template.clone() };
         let message = ToAgent { message: Some(to_agent::Message::Tail(request)) };
         if session.send(Box::new(message)).await.is_err() {
             return true;
@@ -228,9 +228,9 @@ impl LogReadCursor<'_> {
     /// Sends the part of `record` at or after the cursor, and advances the cursor to the record's
     /// end. Returns `false` if the reader has disconnected.
     async fn send(&mut self, mut record: SegmentRecord) -> bool {
-        let cursor_offset = self.at;
+        let cursor_offset = self.offset;
         let end = record.end();
-        self.at = cursor_offset.max(end);
+        self.offset = cursor_offset.max(end);
         if record.at_ms < self.since_ms || end <= cursor_offset && record.cut_bytes == 0 {
             return !self.sink.is_closed();
         }
@@ -241,7 +241,7 @@ impl LogReadCursor<'_> {
             record.offset = cursor_offset;
         }
         let record = LogRecord {
-            worker: self.log.clone(),
+            worker: self.log_name.clone(),
             offset: record.offset,
             at_ms: record.at_ms,
             stderr: record.stderr,
@@ -270,7 +270,9 @@ mod tests {
 
     /// Returns a leader with a frozen clock, which would therefore wait for a node forever, and a
     /// plan to follow a log that this node has not sealed yet.
-    async fn new_leader(then: impl FnOnce(&mut StateFixture, NodeName)) -> (TestServer, LogPlan) {
+    async fn new_leader(
+        then: impl FnOnce(&mut StateFixture, NodeName),
+    ) -> (TestServer, LogReadPlan) {
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
@@ -289,9 +291,9 @@ mod tests {
         then(&mut env, "n1".parse().expect("a name"));
         let mut stage =
             TestServer::start_with_state(env.state, tempfile::tempdir().expect("a folder")).await;
-        stage.ctx.live = Arc::new(LeaderSoftState::by(|| 0));
+        stage.ctx.soft_state = Arc::new(LeaderSoftState::with_clock(|| 0));
         let worker = WorkerKey { attempt, rank: 0 };
-        (stage, LogPlan { worker, from: 0, since_ms: 0, follow: true })
+        (stage, LogReadPlan { worker, from: 0, since_ms: 0, follow: true })
     }
 
     #[tokio::test]
@@ -330,7 +332,7 @@ mod tests {
         let (session, mut agent) = mpsc::channel::<Box<ToAgent>>(4);
         let (sink, _reader) = mpsc::channel(4);
         let mut reading =
-            LogReadCursor { log: "w-1/a.1:0".into(), since_ms: 0, at: 7, sink: &sink };
+            LogReadCursor { log_name: "w-1/a.1:0".into(), since_ms: 0, offset: 7, sink: &sink };
         let mut asked = async || {
             let message = agent.recv().await.expect("the reader is there").message;
             let Some(to_agent::Message::Tail(request)) = message else { panic!("{message:?}") };
@@ -341,8 +343,8 @@ mod tests {
             let lost = asked().await;
             let next = tokio::time::timeout(Duration::from_secs(60), asked()).await;
             let next = next.expect("nobody asks again");
-            assert!(ctx.tails.claim(&lost).is_none(), "it would tell all twice");
-            let _way = ctx.tails.claim(&next).expect("somebody reads");
+            assert!(ctx.log_tails.claim(&lost).is_none(), "it would tell all twice");
+            let _way = ctx.log_tails.claim(&next).expect("somebody reads");
             // A stage may be silent for a long time.
             let again =
                 tokio::time::timeout(IDLE_TIMEOUT * IDLE_TIMEOUTS_BEFORE_RESEND * 3, asked()).await;

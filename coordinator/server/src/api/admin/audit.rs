@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::audit::shared_copies::AuditLocation;
-use crate::audit::stream::{AuditEntryReceiver, WAITING_MAX, of_folder, of_location};
+use crate::audit::stream::{AuditEntryReceiver, BUFFERED_ENTRIES_MAX, stream_dir, stream_location};
 use crate::cluster::raft_transport::PeerTransport;
 use crate::context::ServerContext;
 
@@ -29,26 +29,26 @@ pub(crate) fn serve(
     ctx: &ServerContext,
     request: AuditRequest,
 ) -> Result<AuditEntryReceiver, Status> {
-    let local_entries = of_folder(ctx.audit.dir(), ctx.group.peer, &request)?;
-    let transport = match &ctx.links {
+    let local_entries = stream_dir(ctx.audit.dir(), ctx.identity.peer, &request)?;
+    let transport = match &ctx.peer_transport {
         Some(transport) if request.group => transport.clone(),
         _ => return Ok(local_entries),
     };
 
-    let local_peer = ctx.group.peer;
+    let local_peer = ctx.identity.peer;
     let other_peers: Vec<(u64, bool)> = {
         let view = ctx.replicated.local_view();
         let other_peers = view.state.peers.iter().filter(|(id, _)| **id != local_peer);
         other_peers.map(|(id, peer)| (*id, peer.removed)).collect()
     };
 
-    let (sender, receiver) = mpsc::channel(WAITING_MAX);
+    let (sender, receiver) = mpsc::channel(BUFFERED_ENTRIES_MAX);
     let store = ctx.store.side_files().clone();
     drop(task::spawn("audit-of-all", async move {
         let limit = request.limit as usize;
         let opening = other_peers.into_iter().map(|(peer, is_removed)| {
             let transport = &transport;
-            let copy = AuditLocation::of_copy(&store, peer);
+            let copy = AuditLocation::for_mirror(&store, peer);
             let request = AuditRequest { group: false, ..request.clone() };
             async move {
                 let peer_error = if is_removed {
@@ -101,7 +101,7 @@ async fn read_shared_copy(
     let location = copy.clone();
     let exists = timeout(RESPONSE_TIMEOUT, blocking(move || location.exists())).await;
     let entries = match exists {
-        Ok(Ok(Ok(true))) => of_location(copy, peer, request),
+        Ok(Ok(Ok(true))) => stream_location(copy, peer, request),
         Ok(Ok(Err(error))) => Err(Status::unavailable(format!("failed to read its copy: {error}"))),
         _ => {
             Err(Status::not_found(format!("no copy of its audit log found in {}", copy.describe())))
@@ -201,7 +201,7 @@ mod tests {
         sources: Vec<(u64, AuditEntryStream)>,
         limit: usize,
     ) -> (Vec<u64>, Vec<String>) {
-        let (send, receive) = mpsc::channel(WAITING_MAX);
+        let (send, receive) = mpsc::channel(BUFFERED_ENTRIES_MAX);
         merge(sources, limit, &send).await;
         drop(send);
         let all: Vec<_> =

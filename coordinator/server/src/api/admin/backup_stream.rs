@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_backup::{keep_saved, write};
+use runyard_backup::{retain_saved_backup, write};
 use runyard_proto::v1::BackupChunk;
 use runyard_replication::StateView;
 use runyard_support::{error_chain, wall_ms};
@@ -68,7 +68,7 @@ pub(crate) fn save(
     let copy_task = task::spawn("backup-copy", store_copy(ctx.clone(), Arc::clone(&view), hold));
     let write_task = blocking(move || {
         let _permit = permit;
-        write(&ctx.store, &ctx.group, &view, age_ms, writer)
+        write(&ctx.store, &ctx.identity, &view, age_ms, writer)
     });
 
     drop(task::spawn("backup", async move {
@@ -110,12 +110,13 @@ async fn store_copy(
     let ctx = ctx.cluster_context();
 
     let store = Arc::clone(&ctx.store);
-    let cluster = Arc::clone(&ctx.group);
-    let kept_until = blocking(move || keep_saved(&store, &cluster, &view, TimestampMs(wall_ms())))
-        .await
-        .map_err(io::Error::from)
-        .flatten()
-        .map_err(|error| format!("failed to store a copy: {}", error_chain(&error)))?;
+    let cluster = Arc::clone(&ctx.identity);
+    let kept_until =
+        blocking(move || retain_saved_backup(&store, &cluster, &view, TimestampMs(wall_ms())))
+            .await
+            .map_err(io::Error::from)
+            .flatten()
+            .map_err(|error| format!("failed to store a copy: {}", error_chain(&error)))?;
 
     hold.release(&ctx).await.map_err(|status| status.message().to_owned())?;
     Ok(kept_until)

@@ -17,7 +17,7 @@ use tonic::{Request, Status};
 use super::backup_stream;
 use crate::auth::authentication::{self, Principal};
 use crate::cluster::collection_hold::CollectionHold;
-use crate::cluster::follower_reads::STALE;
+use crate::cluster::follower_reads::STALE_READ_HEADER;
 use crate::context::ServerContext;
 use crate::grpc_status::{self, status};
 use crate::proposals::propose_idempotent;
@@ -25,14 +25,14 @@ use crate::proposals::propose_idempotent;
 /// Returns the backup schedule and the outcome of the last scheduled backup.
 pub(super) fn schedule(state: &State) -> BackupSchedule {
     let entity::BackupSchedule { every, keep } = state.settings.backups;
-    let entity::BackupStatus { made: last_backup, trouble } = &state.backups;
+    let entity::BackupStatus { last_completed: last_backup, trouble } = &state.backups;
     let needs_finalize =
         "scheduled backups start once `runyard cluster finalize` completes the upgrade";
     BackupSchedule {
         every_ms: every.map(DurationMs::get),
         keep,
         saved_ms: last_backup.as_ref().map_or(0, |last_backup| last_backup.saved.0),
-        trouble: if state.saves_itself() {
+        trouble: if state.makes_scheduled_backups() {
             trouble.clone().unwrap_or_default()
         } else {
             needs_finalize.to_owned()
@@ -71,11 +71,12 @@ pub(crate) async fn set_schedule(
     let command = SetSettings {
         backups,
         oldest_agent: settings.oldest_agent,
-        allows_two: settings.allows_two,
+        allows_two_voters: settings.allows_two_voters,
         expected_revision,
         principal: principal.name,
     };
-    propose_idempotent(&ctx.replicated, principal.key, Command::SetSettings(command)).await?;
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::SetSettings(command))
+        .await?;
     Ok(schedule(&ctx.replicated.local_view().state))
 }
 
@@ -89,18 +90,18 @@ pub(crate) async fn save(
     permits: &Arc<Semaphore>,
     request: Request<BackupRequest>,
 ) -> Result<ReceiverStream<Result<BackupChunk, Status>>, Status> {
-    let principal = authentication::user(&ctx.replicated, &request)?;
+    let principal = authentication::request_principal(&ctx.replicated, &request)?;
     let permit = Arc::clone(permits).try_acquire_owned().map_err(|_| {
         Status::resource_exhausted(format!(
             "{BACKUPS_MAX} backups are already in progress on this coordinator; try again when one finishes"
         ))
     })?;
 
-    let is_stale_read = request.metadata().contains_key(STALE.as_str());
+    let is_stale_read = request.metadata().contains_key(STALE_READ_HEADER.as_str());
     let hold = if is_stale_read {
         Err(Status::unavailable("the state may be out of date"))
     } else {
-        CollectionHold::take(&ctx.cluster_context()).await
+        CollectionHold::acquire(&ctx.cluster_context()).await
     };
     // Unless this is a stale read, this peer has caught up to the leader's read index.
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;

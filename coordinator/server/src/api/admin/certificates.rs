@@ -10,7 +10,7 @@ use runyard_proto::v1::{
     RotateCertificateRequest, RotateCertificateResponse,
 };
 use runyard_state::{Command, SetCaBundle, State, entity};
-use runyard_support::{error_chain, instant, wall_ms};
+use runyard_support::{error_chain, format_rfc3339, wall_ms};
 use runyard_transport::CertValidity;
 use runyard_transport::ca::Ca;
 use runyard_types::TimestampMs;
@@ -33,9 +33,9 @@ const NAMED_MAX: usize = 5;
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let authorities = authorities(ctx, &view.state)?;
-    let mut items: Vec<Certificate> = authorities.all().map(ca_certificate).collect();
+    let mut items: Vec<Certificate> = authorities.trusted().map(ca_certificate).collect();
 
-    for PeerCertificates { id, address, peer_address, shown: presented } in
+    for PeerCertificates { id, address, peer_address, certificates: presented } in
         certificates(&ctx.cluster_context()).await
     {
         let address_for =
@@ -61,12 +61,12 @@ pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse
     let newest_pin = authorities.newest().pin().to_string();
     items.extend(view.state.nodes.values().map(|node| {
         // A node that trusts the newest CA got its certificate from that CA.
-        let trusted_pins = ctx.live.authorities(&node.name).unwrap_or_default();
+        let trusted_pins = ctx.soft_state.authorities(&node.name).unwrap_or_default();
         Certificate {
             kind: "node".to_owned(),
             name: node.name.to_string(),
             fingerprint: node.fingerprint.to_string(),
-            until_ms: ctx.live.certificate_until_ms(&node.name),
+            until_ms: ctx.soft_state.certificate_until_ms(&node.name),
             authority: if trusted_pins.contains(&newest_pin) {
                 newest_pin.clone()
             } else {
@@ -80,7 +80,7 @@ pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse
 }
 
 fn authorities(ctx: &ServerContext, state: &State) -> Result<Arc<CaSet>, Status> {
-    ctx.group.ca_set_for_state(state).map_err(|error| Status::internal(error.to_string()))
+    ctx.identity.ca_set_for_state(state).map_err(|error| Status::internal(error.to_string()))
 }
 
 fn ca_certificate(ca: &Ca) -> Certificate {
@@ -88,7 +88,8 @@ fn ca_certificate(ca: &Ca) -> Certificate {
         kind: "authority".to_owned(),
         name: ca.name(),
         fingerprint: ca.pin().to_string(),
-        until_ms: CertValidity::of(ca.certificate()).map_or(0, |validity| validity.not_after_ms),
+        until_ms: CertValidity::from_certificate(ca.certificate())
+            .map_or(0, |validity| validity.not_after_ms),
         ..Certificate::default()
     }
 }
@@ -110,7 +111,7 @@ pub(crate) async fn rotate(
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let ca_set = authorities(ctx, &view.state)?;
     let fingerprint = ca_set.newest().pin().to_string();
-    Ok(RotateAuthorityResponse { fingerprint, is_alone: ca_set.all().count() == 1 })
+    Ok(RotateAuthorityResponse { fingerprint, is_alone: ca_set.trusted().count() == 1 })
 }
 
 /// The steps of a CA rotation.
@@ -127,12 +128,13 @@ impl CaRotation<'_> {
         let supplied_ca = match request.certificates_pem.as_str() {
             "" => None,
             certificates => {
-                let supplied_ca = Ca::given(certificates, &request.key_pem, SystemTime::now());
+                let supplied_ca =
+                    Ca::from_external_pem(certificates, &request.key_pem, SystemTime::now());
                 Some(supplied_ca.map_err(|error| Status::invalid_argument(error_chain(&error)))?)
             }
         };
 
-        if ca_set.last.is_some() {
+        if ca_set.previous.is_some() {
             return Err(Status::failed_precondition(
                 "the previous CA is still trusted; run `runyard cert rotate --authority --finish` first",
             ));
@@ -154,30 +156,30 @@ impl CaRotation<'_> {
         };
         let state = &view.state;
         let revision = next_revision(state);
-        if new_ca.pin() != ca_set.shown.pin() {
+        if new_ca.pin() != ca_set.current.pin() {
             let bundle = entity::CaBundle {
                 revision,
-                shown: self.encrypt(state, &ca_set.shown)?,
+                active: self.encrypt(state, &ca_set.current)?,
                 next: Some(self.encrypt(state, &new_ca)?),
-                last: None,
+                previous: None,
             };
             return self.propose_bundle(state, bundle).await;
         }
 
         // The key is unchanged, so this only renews the CA's certificate, and existing trust
         // remains valid.
-        if new_ca.name() != ca_set.shown.name() {
+        if new_ca.name() != ca_set.current.name() {
             return Err(Status::invalid_argument(format!(
                 "this certificate has the key of the cluster's CA but is named `{}` instead of `{}`, so it \
                  would not be trusted; use a different key or the same name",
                 new_ca.name(),
-                ca_set.shown.name()
+                ca_set.current.name()
             )));
         }
         let presented_ca = self.encrypt(state, &new_ca)?;
         self.propose_bundle(
             state,
-            entity::CaBundle { revision, shown: presented_ca, next: None, last: None },
+            entity::CaBundle { revision, active: presented_ca, next: None, previous: None },
         )
         .await
     }
@@ -191,36 +193,36 @@ impl CaRotation<'_> {
             self.check_new_ca_is_trusted(state, &next.pin().to_string(), force).await?;
             let bundle = entity::CaBundle {
                 revision: next_revision(state),
-                shown: self.encrypt(state, next)?,
+                active: self.encrypt(state, next)?,
                 next: None,
-                last: Some(self.encrypt(state, &ca_set.shown)?),
+                previous: Some(self.encrypt(state, &ca_set.current)?),
             };
             self.propose_bundle(state, bundle).await?;
-        } else if ca_set.last.is_none() {
+        } else if ca_set.previous.is_none() {
             return Ok(());
         }
 
         let state = self.ctx.replicated.local_view().state.clone();
         let ca_set = authorities(self.ctx, &state)?;
-        self.wait_for_peers_to_present_ca(&ca_set.shown.pin().to_string()).await?;
+        self.wait_for_peers_to_present_ca(&ca_set.current.pin().to_string()).await?;
         let bundle = entity::CaBundle {
             revision: next_revision(&state),
-            shown: self.encrypt(&state, &ca_set.shown)?,
+            active: self.encrypt(&state, &ca_set.current)?,
             next: None,
-            last: None,
+            previous: None,
         };
         self.propose_bundle(&state, bundle).await
     }
 
     fn create_ca(&self) -> Result<Ca, Status> {
         let now = SystemTime::now();
-        let since = instant(TimestampMs(wall_ms()));
-        let ca = Ca::create(&format!("{} since {since}", self.ctx.group.id), now);
+        let since = format_rfc3339(TimestampMs(wall_ms()));
+        let ca = Ca::create(&format!("{} since {since}", self.ctx.identity.id), now);
         ca.map_err(|error| Status::internal(error_chain(&error)))
     }
 
     fn encrypt(&self, state: &State, ca: &Ca) -> Result<entity::StoredCa, Status> {
-        self.ctx.group.seal(state, ca)
+        self.ctx.identity.encrypt_ca(state, ca)
     }
 
     /// Proposes a CA bundle that was encrypted with the key of `state`.
@@ -231,7 +233,7 @@ impl CaRotation<'_> {
     ) -> Result<(), Status> {
         let command = SetCaBundle {
             authorities,
-            key: state.sealing_key(),
+            key: state.encryption_key_number(),
             principal: self.principal.clone(),
         };
         propose_idempotent(&self.ctx.replicated, None, Command::SetAuthorities(Box::new(command)))
@@ -250,7 +252,7 @@ impl CaRotation<'_> {
         let coordinators: Vec<String> = certificates(&self.ctx.cluster_context())
             .await
             .into_iter()
-            .filter_map(|peer| match peer.shown {
+            .filter_map(|peer| match peer.certificates {
                 Ok(presented) if presented.authorities.iter().any(|pin| pin == new_pin) => None,
                 Ok(_) => Some(format!("{} (lagging)", peer.id)),
                 Err(trouble) => Some(format!("{} ({trouble})", peer.id)),
@@ -264,7 +266,7 @@ impl CaRotation<'_> {
             )));
         }
 
-        let lag_reason = |node: &entity::Node| match self.ctx.live.authorities(&node.name) {
+        let lag_reason = |node: &entity::Node| match self.ctx.soft_state.authorities(&node.name) {
             None => Some("not connected"),
             Some(pins) if pins.is_empty() => Some("its agent is too old: upgrade it"),
             Some(pins) if !pins.iter().any(|pin| pin == new_pin) => Some("renewal pending"),
@@ -287,7 +289,7 @@ impl CaRotation<'_> {
         let deadline = tokio::time::Instant::now() + ROLLOUT_TIMEOUT;
         loop {
             let presents_new_ca = |peer: &PeerCertificates| {
-                peer.shown.as_ref().is_ok_and(|presented| {
+                peer.certificates.as_ref().is_ok_and(|presented| {
                     let mut items = presented.items.iter();
                     !presented.items.is_empty() && items.all(|item| item.authority == new_pin)
                 })
@@ -339,8 +341,8 @@ pub(crate) async fn renew(
     let until_ms = view::node(ctx, &view.state, node).certificate_until_ms;
 
     let message = ToAgent { message: Some(to_agent::Message::Renew(RenewNow {})) };
-    let session = ctx.live.wait_for_session(&name).await;
-    let is_sent = session.is_some_and(|session| session.send.try_send(Box::new(message)).is_ok());
+    let session = ctx.soft_state.wait_for_session(&name).await;
+    let is_sent = session.is_some_and(|session| session.sender.try_send(Box::new(message)).is_ok());
     if !is_sent {
         return Err(Status::failed_precondition(format!(
             "node {name} is not connected or is too busy; its agent renews its certificate automatically \

@@ -19,10 +19,10 @@ pub(crate) async fn cluster_status(
     ctx: &ServerContext,
     request: Request<StatusRequest>,
 ) -> Result<StatusResponse, Status> {
-    let principal = authentication::user(&ctx.replicated, &request)?;
+    let principal = authentication::request_principal(&ctx.replicated, &request)?;
     let consensus = ctx.replicated.status();
     let view = ctx.replicated.local_view();
-    let cluster = &ctx.group;
+    let cluster = &ctx.identity;
 
     Ok(StatusResponse {
         version: VERSION.to_owned(),
@@ -37,25 +37,25 @@ pub(crate) async fn cluster_status(
         state_version: view.state.version,
         now_ms: wall_ms(),
         principal: principal.name,
-        page: cluster.page.clone(),
+        page: cluster.web_url.clone(),
         disk: disks::state_label(consensus.disk).to_owned(),
         started_ms: cluster.started_ms,
-        peers: admin::views(&ctx.cluster_context()),
+        peers: admin::peer_views(&ctx.cluster_context()),
         age_ms: ctx.replicated.age_ms(),
-        known_state_version: versions::known(&view.state).0,
+        known_state_version: versions::supported_state_versions(&view.state).0,
         grants: users::grants(&principal.grants),
-        log_disk: ctx.disks.log(consensus.disk),
-        blobs_disk: ctx.disks.blobs(),
+        log_disk: ctx.disks.wal_status(consensus.disk),
+        blobs_disk: ctx.disks.blob_status(),
         awaited: invitations::invited_peers(&view.state),
         oldest_agent: view
             .state
             .settings
             .oldest_agent
             .map_or_else(String::new, |oldest| oldest.to_string()),
-        ending: expiry::ending(
+        ending: expiry::expiring_certificates(
             &ctx.replicated,
-            &ctx.live,
-            &ctx.group,
+            &ctx.soft_state,
+            &ctx.identity,
             &principal.grants,
             wall_ms(),
         ),
@@ -75,7 +75,7 @@ pub(crate) async fn remove_peer(
     ctx: &ServerContext,
     request: Request<RemovePeerRequest>,
 ) -> Result<StatusResponse, Status> {
-    let principal = authentication::user(&ctx.replicated, &request)?;
+    let principal = authentication::request_principal(&ctx.replicated, &request)?;
     let RemovePeerRequest { id, two: allow_two_voters } = request.get_ref();
     admin::remove(&ctx.cluster_context(), id, *allow_two_voters, principal.name).await?;
     cluster_status(ctx, request.map(|_| StatusRequest {})).await
@@ -86,9 +86,9 @@ pub(crate) async fn finalize(
     ctx: &ServerContext,
     request: Request<FinalizeRequest>,
 ) -> Result<StatusResponse, Status> {
-    let principal = authentication::user(&ctx.replicated, &request)?;
+    let principal = authentication::request_principal(&ctx.replicated, &request)?;
     let oldest_agent = request.get_ref().oldest_agent.as_deref();
-    versions::finalize(&ctx.replicated, &ctx.group, principal.name, oldest_agent).await?;
+    versions::finalize(&ctx.replicated, &ctx.identity, principal.name, oldest_agent).await?;
     cluster_status(ctx, request.map(|_| StatusRequest {})).await
 }
 
@@ -97,9 +97,9 @@ pub(crate) async fn transfer_leader(
     ctx: &ServerContext,
     request: Request<TransferLeaderRequest>,
 ) -> Result<StatusResponse, Status> {
-    authentication::user(&ctx.replicated, &request)?;
+    authentication::request_principal(&ctx.replicated, &request)?;
     let TransferLeaderRequest { from, to } = request.get_ref();
     crate::tracking::prepare_hand_over(&ctx.tracking).await;
-    admin::transfer(&ctx.cluster_context(), from, to)?;
+    admin::transfer_leadership(&ctx.cluster_context(), from, to)?;
     cluster_status(ctx, request.map(|_| StatusRequest {})).await
 }

@@ -15,7 +15,7 @@ use tonic::Status;
 
 use crate::api::users;
 use crate::auth::authentication::Principal;
-use crate::cluster::admin::peer_id;
+use crate::cluster::admin::parse_peer_id;
 use crate::cluster::membership::set_allow_two_voters;
 use crate::context::ServerContext;
 use crate::grpc_status::{refused, status};
@@ -32,7 +32,7 @@ fn host_of(address: &str) -> &str {
 fn valid_peer_join_tokens(state: &State) -> impl Iterator<Item = &Token> {
     let now = TimestampMs(wall_ms());
     let tokens = state.tokens.values().filter(|token| token.kind == TokenKind::PeerJoin);
-    tokens.filter(move |token| token.why_over(now).is_none())
+    tokens.filter(move |token| token.invalid_reason(now).is_none())
 }
 
 /// Returns the coordinator that the holder of `token` is to replace.
@@ -92,7 +92,7 @@ pub(crate) async fn replace(
     request: ReplacePeerRequest,
 ) -> Result<AddPeerResponse, Status> {
     check_uses_shared_blob_dir(ctx)?;
-    let peer = peer_id(&request.id)?;
+    let peer = parse_peer_id(&request.id)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let old_peer = view.state.peers.get(&peer).ok_or_else(|| {
         Status::not_found(format!(
@@ -141,7 +141,7 @@ pub(crate) async fn replace(
 /// Checks that this coordinator uses a shared blob directory. Multiple coordinators cannot use
 /// local disks.
 fn check_uses_shared_blob_dir(ctx: &ServerContext) -> Result<(), Status> {
-    match ctx.links {
+    match ctx.peer_transport {
         Some(_) => Ok(()),
         None => Err(Status::failed_precondition(
             "this coordinator is standalone and stores its blobs on a local disk; `runyard cluster \
@@ -174,7 +174,7 @@ async fn invite(
         id: join_token.id,
         expires_ms: join_token.expires_ms,
         addresses: without_loopback(
-            ctx.group.cluster_addresses(&ctx.replicated.local_view().state),
+            ctx.identity.cluster_addresses(&ctx.replicated.local_view().state),
         ),
         blobs: ctx.store.location().to_string(),
         dir: absolute_path(log_dir.parent().unwrap_or(log_dir)),
@@ -193,7 +193,8 @@ fn absolute_path(folder: &Path) -> String {
 async fn revoke(ctx: &ServerContext, principal: &Principal, id: String) -> Result<(), Status> {
     let request = RevokeTokenRequest { id, ..Default::default() };
     // The request's idempotency key belongs to the creation of the token.
-    users::revoke_token(ctx, Principal { key: None, ..principal.clone() }, request).await
+    users::revoke_token(ctx, Principal { idempotency_key: None, ..principal.clone() }, request)
+        .await
 }
 
 /// Removes loopback addresses, which are useless from another host, unless there are no others.

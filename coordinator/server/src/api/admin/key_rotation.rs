@@ -4,7 +4,7 @@
 //! as it catches up. Data encrypted with the previous key is then re-encrypted, either here or by
 //! the next leader.
 
-use runyard_encryption::reencrypt;
+use runyard_encryption::reencrypt_ca_bundle;
 use runyard_proto::v1::RotateSealingKeyResponse;
 use runyard_state::entity::Ciphertext;
 use runyard_state::{Command, SetEncryptionKey};
@@ -21,24 +21,28 @@ pub(crate) async fn rotate(
     principal: Principal,
 ) -> Result<RotateSealingKeyResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let cluster = &ctx.group;
+    let cluster = &ctx.identity;
     let old_key =
         cluster.encryption_key_for_state(&view.state).map_err(|error| internal(&error))?;
     let (new_key, encrypted_new_key) =
-        old_key.replaced(&cluster.id).map_err(|error| internal(&error))?;
+        old_key.rotate(&cluster.id).map_err(|error| internal(&error))?;
     let ca_bundle = view.state.authorities.as_deref();
     let authorities = ca_bundle
-        .map(|ca_bundle| reencrypt(ca_bundle, &cluster.id, &old_key, &new_key))
+        .map(|ca_bundle| reencrypt_ca_bundle(ca_bundle, &cluster.id, &old_key, &new_key))
         .transpose()?;
 
     let command = SetEncryptionKey {
-        number: view.state.sealing_key() + 1,
-        handed_on: Ciphertext(encrypted_new_key),
+        number: view.state.encryption_key_number() + 1,
+        wrapped_key: Ciphertext(encrypted_new_key),
         authorities,
         principal: principal.name,
     };
-    propose_idempotent(&ctx.replicated, principal.key, Command::SetSealingKey(Box::new(command)))
-        .await?;
+    propose_idempotent(
+        &ctx.replicated,
+        principal.idempotency_key,
+        Command::SetSealingKey(Box::new(command)),
+    )
+    .await?;
 
     // Re-encrypt everything before responding: the client takes a backup next, and the old key must
     // not decrypt any of it.
@@ -64,7 +68,7 @@ mod tests {
 
     use super::*;
     use crate::api::fleet::FleetService;
-    use crate::controllers::reencrypt::{AT_ONCE, pass};
+    use crate::controllers::reencrypt::{BATCH_SIZE, pass};
     use crate::testing::TestServer;
 
     async fn stage() -> (TestServer, FleetService) {
@@ -94,21 +98,21 @@ mod tests {
     #[tokio::test]
     async fn old_key_cannot_decrypt_backup_taken_after_rotation() {
         let (stage, service) = stage().await;
-        let group = &stage.ctx.group;
+        let group = &stage.ctx.identity;
         let key = || {
             group
                 .encryption_key_for_state(&stage.ctx.replicated.local_view().state)
                 .expect("it has it")
         };
         // More secrets than one re-encryption batch holds.
-        let count = AT_ONCE + 3;
+        let count = BATCH_SIZE + 3;
         for number in 0..count {
             set(&stage, &service, &format!("K{number}"), &format!("the value {number}")).await;
         }
-        let shown =
-            group.seal(&stage.ctx.replicated.local_view().state, &group.authorities().shown);
+        let shown = group
+            .encrypt_ca(&stage.ctx.replicated.local_view().state, &group.authorities().current);
         let shown = shown.expect("sealed");
-        let authorities = CaBundle { revision: 1, shown, next: None, last: None };
+        let authorities = CaBundle { revision: 1, active: shown, next: None, previous: None };
         let command = SetCaBundle { authorities, key: 0, principal: "ada".into() };
         stage.propose(Command::SetAuthorities(Box::new(command))).await;
         let old = key();
@@ -123,18 +127,19 @@ mod tests {
         assert!(opened(&stage, &old).iter().all(Option::is_none));
         let state = stage.ctx.replicated.local_view().state.clone();
         let ca_bundle = state.authorities.as_deref().expect("they are there");
-        assert_eq!(old.open(&group.id, &ca_bundle.shown.key.0), None);
+        assert_eq!(old.decrypt(&group.id, &ca_bundle.active.key.0), None);
         let held = group.ca_set_for_state(&state).expect("they open");
-        assert_eq!(held.shown.pin(), group.authorities().shown.pin());
+        assert_eq!(held.current.pin(), group.authorities().current.pin());
 
         // The wrapped new key, which the old key decrypts, is in the state but not in backups.
-        let handed_on = &state.sealing.as_ref().expect("there is another").handed_on[0].0;
+        let handed_on =
+            &state.encryption_keys.as_ref().expect("there is another").wrapped_keys[0].0;
         let parts = service.backup(stage.request(BackupRequest {})).await.expect("it is given");
         let parts: Vec<_> = parts.into_inner().collect().await;
         let bytes: Vec<u8> =
             parts.into_iter().flat_map(|part| part.expect("a part").data).collect();
         let has = |wanted: &[u8]| bytes.windows(wanted.len()).any(|part| part == wanted);
-        assert!(has(&ca_bundle.shown.key.0) && !has(handed_on));
+        assert!(has(&ca_bundle.active.key.0) && !has(handed_on));
         assert!(has(new.id().as_bytes()), "it says which key opens it");
 
         // The key can be rotated again.
@@ -147,14 +152,15 @@ mod tests {
     #[tokio::test]
     async fn secret_set_during_key_rotation_is_encrypted_with_new_key() {
         let (stage, service) = stage().await;
-        let group = &stage.ctx.group;
+        let group = &stage.ctx.identity;
         for number in 1..=8 {
             let old = group
                 .encryption_key_for_state(&stage.ctx.replicated.local_view().state)
                 .expect("it has it");
-            let (_, handed_on) = old.replaced(&group.id).expect("made");
+            let (_, handed_on) = old.rotate(&group.id).expect("made");
             let (handed_on, principal) = (Ciphertext(handed_on), "ada".to_owned());
-            let command = SetEncryptionKey { number, handed_on, authorities: None, principal };
+            let command =
+                SetEncryptionKey { number, wrapped_key: handed_on, authorities: None, principal };
             // The rotation is in flight while the secret is being encrypted.
             let replaced = stage.propose(Command::SetSealingKey(Box::new(command)));
             tokio::join!(replaced, set(&stage, &service, "KEY", "hunter22"));
@@ -169,12 +175,13 @@ mod tests {
         assert_eq!(pass(stage.ctx.controller_context()).await.expect("a pass"), Requeue::OnChange);
         let old = stage
             .ctx
-            .group
+            .identity
             .encryption_key_for_state(&stage.ctx.replicated.local_view().state)
             .expect("it has it");
-        let (new, handed_on) = old.replaced(&stage.ctx.group.id).expect("made");
+        let (new, handed_on) = old.rotate(&stage.ctx.identity.id).expect("made");
         let (handed_on, principal) = (Ciphertext(handed_on), "ada".to_owned());
-        let command = SetEncryptionKey { number: 1, handed_on, authorities: None, principal };
+        let command =
+            SetEncryptionKey { number: 1, wrapped_key: handed_on, authorities: None, principal };
         stage.propose(Command::SetSealingKey(Box::new(command))).await;
         assert_eq!(opened(&stage, &old), [Some("hunter22".to_owned())]);
         assert_eq!(pass(stage.ctx.controller_context()).await.expect("a pass"), Requeue::OnChange);

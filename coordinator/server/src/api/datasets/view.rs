@@ -3,7 +3,7 @@
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{DataTrigger, Dataset, DatasetVersion, TriggerOwner, WatchedData};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::{DatasetName, ProjectName};
 
 use crate::api::versions::{PAGE_BYTES, page};
@@ -66,8 +66,8 @@ pub(super) fn summary(state: &State, dataset: &Dataset) -> v1::Dataset {
 /// Converts a dataset with a short form of its latest version. `None` if all were removed.
 pub(super) fn list_item(state: &State, dataset: &Dataset) -> Option<v1::Dataset> {
     let mut latest = version(dataset.latest()?);
-    latest.message = shortened(&latest.message, LISTED_TEXT_BYTES_MAX);
-    latest.in_place = shortened(&latest.in_place, LISTED_TEXT_BYTES_MAX);
+    latest.message = truncate_with_ellipsis(&latest.message, LISTED_TEXT_BYTES_MAX);
+    latest.in_place = truncate_with_ellipsis(&latest.in_place, LISTED_TEXT_BYTES_MAX);
     latest.made_from.clear();
     Some(v1::Dataset { versions: vec![latest], ..summary(state, dataset) })
 }

@@ -102,7 +102,7 @@ pub(super) fn search_row(snapshot: &TrackingSnapshot, run: &TrackedRun) -> Searc
         }),
         ..ExperimentRun::default()
     };
-    SearchRow { head, values }
+    SearchRow { message: head, values }
 }
 
 fn unsigned_ms(ms: i64) -> u64 {

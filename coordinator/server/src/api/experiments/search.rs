@@ -95,7 +95,7 @@ impl ProjectRuns<'_> {
             if !run.state.is_final() || search.needs_finished_runs() {
                 let tasks = self.state.tasks_of(run).map(|task| &**task);
                 let values =
-                    RunValues::of_run(run, tasks, |task| last_values(&self.ctx.live, task));
+                    RunValues::of_run(run, tasks, |task| last_values(&self.ctx.soft_state, task));
                 self.offer(SearchRow::of_run(listed_run(self.state, run), values), search);
             }
         }
@@ -123,7 +123,7 @@ impl ProjectRuns<'_> {
 
         read_model.visit_archived_runs(self.project, |row| {
             // The read model may have runs that were deleted, or archived after this state.
-            if row.head.target.parse().is_ok_and(|name| archive.has(&name)) {
+            if row.message.target.parse().is_ok_and(|name| archive.has(&name)) {
                 self.offer(row, search);
             }
             if search.needs_finished_runs() {

@@ -147,7 +147,7 @@ pub(super) fn last_values<'a>(
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     // The lowest rank that reports a metric counts, so it comes last.
     for rank in (0..attempt.workers.len() as u32).rev() {
-        if let Some(report) = soft_state.worker(&WorkerKey { attempt: key.clone(), rank }) {
+        if let Some(report) = soft_state.worker_report(&WorkerKey { attempt: key.clone(), rank }) {
             values.extend(report.metrics);
         }
     }
@@ -156,7 +156,7 @@ pub(super) fn last_values<'a>(
 
 pub(in crate::api) fn curve_status(error: CurveError) -> Status {
     match error {
-        CurveError::Manifest(error) => grpc_status::list(error),
+        CurveError::Manifest(error) => grpc_status::manifest_chain(error),
         CurveError::Store(error) => grpc_status::store(error),
         CurveError::Segment(error) => Status::data_loss(error.to_string()),
     }

@@ -49,7 +49,8 @@ pub(super) fn compared_tasks(
         compared.mlflow_runs =
             mlflow_runs::logged_by(tracking_data, &stages, query.mlflow_runs_max);
     }
-    let summary = SearchRow { head: target_summary(state, &resolved, run), values }.into_message();
+    let summary =
+        SearchRow { message: target_summary(state, &resolved, run), values }.into_message();
 
     let mut included_tasks = Vec::new();
     for mut tasks in stages {
@@ -99,7 +100,7 @@ fn target_summary(state: &State, target: &ResolvedTarget<'_>, run: Option<&Run>)
     let attempt_summary = |task: &Task, number: u32, suffix: &str| {
         let attempt = task.attempt(number);
         let outcome = attempt.and_then(|attempt| attempt.outcome.as_ref());
-        let state = outcome.map_or(TaskState::Active, TaskState::of);
+        let state = outcome.map_or(TaskState::Active, TaskState::from_outcome);
         ExperimentRun {
             label: task.label.clone(),
             created_ms: attempt.map_or(0, |attempt| attempt.placed_at.0),
@@ -110,7 +111,7 @@ fn target_summary(state: &State, target: &ResolvedTarget<'_>, run: Option<&Run>)
 
     match target {
         ResolvedTarget::Run(run) => {
-            SearchRow::of_run(listed_run(state, run), RunValues::default()).head
+            SearchRow::of_run(listed_run(state, run), RunValues::default()).message
         }
         ResolvedTarget::Stage(run, stage) => {
             let end_times =
@@ -157,7 +158,7 @@ impl ComparedRunBuilder<'_> {
         self.compared.notes.extend(note);
 
         let reported_values = if has_last_values(task, self.selection) {
-            last_values(&target.ctx.live, task).into_owned()
+            last_values(&target.ctx.soft_state, task).into_owned()
         } else {
             BTreeMap::new()
         };

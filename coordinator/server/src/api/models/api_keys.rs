@@ -81,6 +81,7 @@ pub(super) async fn change(
         change,
         principal: principal.name,
     };
-    propose_idempotent(&ctx.replicated, principal.key, Command::ChangeApiKeys(command)).await?;
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::ChangeApiKeys(command))
+        .await?;
     list(ctx, project, deployment).await
 }

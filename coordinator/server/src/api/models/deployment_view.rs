@@ -17,7 +17,7 @@ pub(super) fn deployment(
     state: &State,
     deployment: &Deployment,
 ) -> v1::Deployment {
-    let rolling = deployment.rolling();
+    let rolling = deployment.rolling_revision();
     let newest = deployment.revisions.last();
     // Show the deployment's current activity. The outcome of an earlier revision is shown with that
     // revision.
@@ -49,7 +49,7 @@ pub(super) fn deployment(
         state: state_label.to_owned(),
         serving_revision: deployment.serving.unwrap_or(0),
         revisions: deployment
-            .current()
+            .current_revisions()
             .iter()
             .map(|current| revision(ctx, state, deployment, current))
             .collect(),
@@ -118,7 +118,7 @@ fn revision(
     revision: &Revision,
 ) -> v1::Revision {
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
-    let reports = ctx.live.revision(&key);
+    let reports = ctx.soft_state.revision_reports(&key);
     let is_ready =
         revision.spec.protocol == Protocol::None || reports.iter().any(|report| report.ready);
     let current_reports = if revision.state.wants_replicas() { reports.as_slice() } else { &[] };
@@ -161,7 +161,7 @@ fn revision(
         }),
         replicas: state
             .replicas(&deployment.project, &deployment.name, revision.number)
-            .filter(|task| revision.wants(task) || !task.state.is_final())
+            .filter(|task| revision.wants_replica(task) || !task.state.is_final())
             .map(|task| replica(state, task, is_ready && revision.has_passed_check(task)))
             .collect(),
         requests: reports.iter().map(|report| report.requests).sum::<u64>().max(revision.requests),

@@ -155,7 +155,9 @@ fn older_events(
 
     let events_by_subject = subjects.iter().filter_map(|subject| {
         let archived = run_events(&ctx.history_context(), project, subject);
-        archived.unwrap_or_else(|| ctx.read_model.newest(project, subject, OLDER_EVENTS_MAX)).ok()
+        archived
+            .unwrap_or_else(|| ctx.read_model.newest_events(project, subject, OLDER_EVENTS_MAX))
+            .ok()
     });
     events_by_subject.flatten().map(|event| (event.number, Arc::new(event))).collect()
 }
@@ -209,9 +211,7 @@ fn data_input(task: &Task, input: &ResolvedInput) -> DataInput {
     let root = match &input.source {
         ResolvedSource::Tree(root) => Some(root.to_string()),
         ResolvedSource::Mount { .. } if may_have_changed => None,
-        ResolvedSource::Mount { found: fingerprint, .. } => {
-            fingerprint.as_ref().map(ToString::to_string)
-        }
+        ResolvedSource::Mount { fingerprint, .. } => fingerprint.as_ref().map(ToString::to_string),
         ResolvedSource::Image(image) => image.digest().map(|digest| digest.to_string()),
         ResolvedSource::Git { commit, .. } => Some(commit.clone()),
     };
@@ -250,7 +250,7 @@ mod tests {
             source: ResolvedSource::Mount {
                 path: format!("/data/{name}"),
                 digest: false,
-                found: Some(Digest::of(name.as_bytes())),
+                fingerprint: Some(Digest::of(name.as_bytes())),
             },
             at: None,
             folder: None,

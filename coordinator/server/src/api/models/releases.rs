@@ -5,7 +5,7 @@ use runyard_proto::v1;
 use runyard_replication::StateView;
 use runyard_state::ReleaseStatus;
 use runyard_state::entity::Release;
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use tonic::Status;
 
 use crate::api::names;
@@ -44,7 +44,7 @@ pub(super) fn list(
     {
         return Err(Status::not_found(format!(
             "{noun} `{}` not found; list them with `runyard models ls` and `runyard deploy ls`",
-            shortened(name, 100).escape_debug()
+            truncate_with_ellipsis(name, 100).escape_debug()
         )));
     }
 
@@ -78,7 +78,7 @@ fn to_message(release: &Release, status: &ReleaseStatus) -> v1::Release {
         verdict: release.gate.as_ref().map_or("", |(_, verdict)| verdict.as_str()).to_owned(),
         approvers: release.approvers.iter().cloned().collect(),
         state: status.state.to_owned(),
-        detail: shortened(&status.detail, DETAIL_BYTES_MAX),
+        detail: truncate_with_ellipsis(&status.detail, DETAIL_BYTES_MAX),
         revisions: status
             .revisions
             .iter()

@@ -34,7 +34,7 @@ pub(super) async fn control(
         return Err(Status::invalid_argument(message));
     }
 
-    if already_applied(&ctx.replicated, principal.key).await? {
+    if already_applied(&ctx.replicated, principal.idempotency_key).await? {
         return Ok(());
     }
 
@@ -43,7 +43,10 @@ pub(super) async fn control(
     let state = &ctx.replicated.local_view().state;
     let required_role = state.deployment(&project, &deployment).and_then(|current| {
         let role_to_follow_alias = || Some(state.awaited_follow_request(current)?.role.into());
-        current.rolling().map(|rolling| rolling.role_for(action)).or_else(role_to_follow_alias)
+        current
+            .rolling_revision()
+            .map(|rolling| rolling.role_for(action))
+            .or_else(role_to_follow_alias)
     });
     if let Some(required_role) = required_role.filter(|required_role| role < *required_role) {
         return Err(Status::permission_denied(format!(
@@ -65,6 +68,11 @@ pub(super) async fn control(
         role,
         reason: request.reason.clone(),
     };
-    propose_idempotent(&ctx.replicated, principal.key, Command::ControlRollout(command)).await?;
+    propose_idempotent(
+        &ctx.replicated,
+        principal.idempotency_key,
+        Command::ControlRollout(command),
+    )
+    .await?;
     Ok(())
 }

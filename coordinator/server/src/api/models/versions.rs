@@ -69,7 +69,7 @@ pub(super) async fn add(
         root: &root,
         in_place: None,
         check_only,
-        key: principal.key,
+        key: principal.idempotency_key,
     };
     let command = |content| {
         Command::AddModelVersion(Box::new(AddModelVersion {
@@ -87,7 +87,7 @@ pub(super) async fn add(
         return Ok(AddModelResponse::default());
     };
 
-    principal.told.about(format!("{name}@{number}"));
+    principal.audit_details.set_subject(format!("{name}@{number}"));
     Ok(AddModelResponse { version: Some(version_response(ctx, &project, &name, number)?), existed })
 }
 
@@ -111,6 +111,6 @@ pub(super) async fn update(
         notes: ModelNotes { description, tags },
         principal: principal.name,
     });
-    propose_idempotent(&ctx.replicated, principal.key, command).await?;
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
     version_response(ctx, &project, &name, version)
 }

@@ -25,7 +25,11 @@ pub(super) async fn list_or_prune(
         ))
     };
     let request = |ticket| to_agent::Message::Cache(CacheRequest { ticket, prune });
-    let mut ticket = ctx.caches.ask(&ctx.live, node, request).await.ok_or_else(not_connected)?;
+    let mut ticket = ctx
+        .cache_reports
+        .send_request(&ctx.soft_state, node, request)
+        .await
+        .ok_or_else(not_connected)?;
 
     match tokio::time::timeout(TIMEOUT, ticket.parts.recv()).await {
         Ok(Some(report)) if report.refused.is_empty() => Ok(report.found.unwrap_or_default()),

@@ -26,7 +26,11 @@ pub(super) async fn run_host_checks(
         ))
     };
     let request = |ticket| to_agent::Message::Check(CheckRequest { ticket, way: None });
-    let mut ticket = ctx.checkups.ask(&ctx.live, node, request).await.ok_or_else(not_connected)?;
+    let mut ticket = ctx
+        .check_reports
+        .send_request(&ctx.soft_state, node, request)
+        .await
+        .ok_or_else(not_connected)?;
 
     let report = match tokio::time::timeout(TIMEOUT, ticket.parts.recv()).await {
         Ok(Some(report)) => report,

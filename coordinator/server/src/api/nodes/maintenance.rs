@@ -38,18 +38,19 @@ pub(crate) async fn plan(
     };
 
     let command = Command::PlanMaintenance(PlanMaintenance {
-        whom: selector,
+        selector,
         from: TimestampMs(from_ms),
-        lasts: DurationMs(lasts_ms),
+        duration: DurationMs(lasts_ms),
         lead: DurationMs(lead_ms),
         reason,
         principal: principal.name,
         every: (every_ms > 0).then_some(DurationMs(every_ms)),
     });
-    let number = match propose_idempotent(&ctx.replicated, principal.key, command).await? {
-        CommandReply::Maintenance(number) => number,
-        reply => return Err(grpc_status::unexpected_reply("schedule maintenance", &reply)),
-    };
+    let number =
+        match propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await? {
+            CommandReply::Maintenance(number) => number,
+            reply => return Err(grpc_status::unexpected_reply("schedule maintenance", &reply)),
+        };
 
     let view = ctx.replicated.local_view();
     let window = view.state.maintenance.get(&number);
@@ -64,17 +65,21 @@ pub(crate) async fn cancel(
     number: u64,
 ) -> Result<(), Status> {
     let command = CancelMaintenance { number, principal: principal.name };
-    propose_idempotent(&ctx.replicated, principal.key, Command::CancelMaintenance(command))
-        .await
-        .map(drop)
+    propose_idempotent(
+        &ctx.replicated,
+        principal.idempotency_key,
+        Command::CancelMaintenance(command),
+    )
+    .await
+    .map(drop)
 }
 
 fn to_message(state: &State, number: u64, window: &Maintenance) -> v1::Maintenance {
-    let (node, label) = match &window.whom {
+    let (node, label) = match &window.selector {
         NodeSelector::Node(name) => (name.to_string(), String::new()),
         label @ NodeSelector::Label(..) => (String::new(), label.to_string()),
     };
-    let state_label = match window.closed {
+    let state_label = match window.drained {
         None => "planned",
         Some(_) if state.clock.wall < window.from => "draining",
         Some(_) => "away",
@@ -89,7 +94,7 @@ fn to_message(state: &State, number: u64, window: &Maintenance) -> v1::Maintenan
         lead_ms: window.lead.0,
         reason: window.reason.clone(),
         principal: window.principal.clone(),
-        closed: window.closed.iter().flatten().map(ToString::to_string).collect(),
+        closed: window.drained.iter().flatten().map(ToString::to_string).collect(),
         state: state_label.to_owned(),
         every_ms: window.every.map_or(0, |every| every.0),
     }

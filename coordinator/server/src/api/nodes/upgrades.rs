@@ -55,7 +55,7 @@ pub(crate) async fn begin(
     };
 
     let version = version.to_owned();
-    let Principal { name: principal, key, .. } = principal;
+    let Principal { name: principal, idempotency_key: key, .. } = principal;
     let command = BeginUpgrade {
         version,
         programs: binaries,
@@ -66,7 +66,7 @@ pub(crate) async fn begin(
         principal,
     };
     propose_idempotent(&ctx.replicated, key, Command::BeginUpgrade(command)).await?;
-    ctx.live.notify();
+    ctx.soft_state.notify();
     get(ctx).await
 }
 
@@ -168,8 +168,9 @@ pub(crate) async fn steer(
     };
 
     let command = ControlUpgrade { to: action, reason: request.reason, principal: principal.name };
-    propose_idempotent(&ctx.replicated, principal.key, Command::SteerUpgrade(command)).await?;
-    ctx.live.notify();
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::SteerUpgrade(command))
+        .await?;
+    ctx.soft_state.notify();
     get(ctx).await
 }
 

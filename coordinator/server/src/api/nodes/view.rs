@@ -1,10 +1,10 @@
 //! Converts nodes to response messages.
 
-use runyard_leader::scheduling::drain::awaited;
+use runyard_leader::scheduling::drain::awaited_workers;
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{Eligibility, Node, NodeDevice};
-use runyard_support::{minute, wall_ms};
+use runyard_support::{format_utc_minute, wall_ms};
 use runyard_types::{DurationMs, ProjectName, TimestampMs, WorkerKey};
 
 use crate::context::ServerContext;
@@ -13,7 +13,7 @@ use crate::context::ServerContext;
 pub(crate) const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 
 pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node {
-    let soft_state = &ctx.live;
+    let soft_state = &ctx.soft_state;
     let samples = soft_state.devices(&node.name);
     let devices = node
         .devices
@@ -41,22 +41,22 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
                 (Some(user), "") => user.clone(),
                 (Some(_), current_user) => current_user.to_owned(),
             },
-            sign: device.sign.clone().unwrap_or_default(),
+            sign: device.warning.clone().unwrap_or_default(),
             ..reported
         })
         .collect();
 
     // If a maintenance window has closed the node, show when it ends.
-    let maintenance_window = state.maintained(node);
+    let maintenance_window = state.next_maintenance_window(node);
     let reason = match maintenance_window {
         Some((_, until)) if state.is_draining_for_maintenance(node) => {
-            format!("{}, until {}", node.reason, minute(until))
+            format!("{}, until {}", node.reason, format_utc_minute(until))
         }
         _ => node.reason.clone(),
     };
 
     let silent_ms = soft_state.silence(&node.name).map_or(0, |silence| silence.silent_ms);
-    let speed = ctx.connectivity.speed(&node.name);
+    let speed = ctx.connectivity.bandwidth(&node.name);
     let wedged: Vec<_> = node.wedged.keys().filter_map(|key| wedged(state, key)).collect();
     v1::Node {
         name: node.name.to_string(),
@@ -86,24 +86,24 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
         networks: node.networks.clone(),
         key_fingerprint: node.fingerprint.to_string(),
         certificate_until_ms: soft_state.certificate_until_ms(&node.name),
-        awaited: awaited(soft_state, state, node)
+        awaited: awaited_workers(soft_state, state, node)
             .map(|(key, reason)| v1::AwaitedWorker { key: worker_name(key), why: reason })
             .collect(),
         empty_in_ms: node
-            .empty_by
+            .drain_deadline
             .map(|deadline| deadline.0.saturating_sub(ctx.replicated.elapsed(state).0)),
         until_ms: node.until.map_or(0, |until| until.0),
         taints: node.all_taints().into_iter().map(ToString::to_string).collect(),
         maintenance_ms: maintenance_window.map_or(0, |(from, _)| from.0),
         wedged,
-        behind_nat: node.reach.behind.is_some(),
+        behind_nat: node.reach.nat_address.is_some(),
         apart: node
-            .apart
+            .gang_exclusions
             .iter()
             .map(|(network, reason)| describe_unreachable(network, reason))
             .collect(),
-        link_bytes_per_second: speed.last,
-        link_slow: speed.complaint().unwrap_or_default(),
+        link_bytes_per_second: speed.latest,
+        link_slow: speed.warning().unwrap_or_default(),
     }
 }
 
@@ -159,7 +159,7 @@ pub(crate) fn wedged(state: &State, key: &WorkerKey) -> Option<v1::WedgedWorker>
 pub(crate) fn describe_wedged(wedged: &v1::WedgedWorker) -> String {
     let since = match wedged.since_ms {
         0 => String::new(),
-        at => format!(" (since {})", minute(TimestampMs(at))),
+        at => format!(" (since {})", format_utc_minute(TimestampMs(at))),
     };
     format!("cannot be killed{since}: {}", wedged.why)
 }
@@ -180,8 +180,12 @@ pub(crate) fn health(node: &Node, disk_owners: &str, wedged: &[v1::WedgedWorker]
         format!("{}{others} {}", first.key, describe_wedged(first))
     });
 
-    let problems =
-        node.unwell().into_iter().chain(disk_problem).chain(device_problem).chain(wedged_problem);
+    let problems = node
+        .unavailable_reason()
+        .into_iter()
+        .chain(disk_problem)
+        .chain(device_problem)
+        .chain(wedged_problem);
     let problems: Vec<String> = problems.collect();
     if problems.is_empty() { "ok".to_owned() } else { problems.join("; ") }
 }

@@ -155,7 +155,7 @@ fn compare_task(
 /// Returns the fingerprint of each of a task's mounts, where it is certain.
 fn mounts(task: &Task) -> BTreeMap<&str, Option<Digest>> {
     let mounts = task.inputs.iter().filter_map(|input| {
-        let ResolvedSource::Mount { path, found: fingerprint, .. } = &input.source else {
+        let ResolvedSource::Mount { path, fingerprint, .. } = &input.source else {
             return None;
         };
         let may_have_changed = task.result.mounts_unsure.contains(&input.name);

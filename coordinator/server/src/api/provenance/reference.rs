@@ -81,7 +81,7 @@ fn revision(state: &State, project: &ProjectName, text: &str) -> Result<LineageI
 
     let number = match number {
         Some(text) => text.parse().ok(),
-        None => deployment.serving.or(Some(deployment.newest())),
+        None => deployment.serving.or(Some(deployment.newest_revision_number())),
     };
     let revision = number.and_then(|number| deployment.revision(number)).ok_or_else(|| {
         Status::not_found(format!(

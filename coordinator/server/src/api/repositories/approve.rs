@@ -20,7 +20,7 @@ pub(super) async fn approve(
     request: ApproveRunRequest,
 ) -> Result<ApproveRunResponse, Status> {
     let project = names::project(&request.project)?;
-    let is_retry = already_applied(&ctx.replicated, principal.key).await?;
+    let is_retry = already_applied(&ctx.replicated, principal.idempotency_key).await?;
     let run_ctx = ctx.with_archived(&request.project, &request.run).await?;
     let view = run_ctx.replicated.linearizable_view().await.map_err(status)?;
     let state = &*view.state;
@@ -51,11 +51,11 @@ pub(super) async fn approve(
         } else {
             return Err(nothing_to_approve(state, run));
         };
-        propose_idempotent(&ctx.replicated, principal.key, command).await?;
+        propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
     }
 
     let approved = if approves_run { "run" } else { "gates" };
-    principal.told.say(format!("approved {approved}, commit {}", trigger.commit));
+    principal.audit_details.set_text(format!("approved {approved}, commit {}", trigger.commit));
     let pending_gates = if approves_run && awaits_gates {
         pull_request.changed_gates.iter().map(ToString::to_string).collect()
     } else {

@@ -44,7 +44,12 @@ pub(super) async fn propose(
     key: &RepositoryRef,
     change: RepositoryChange,
 ) -> Result<(), Status> {
-    propose_idempotent(&ctx.replicated, principal.key, command(&principal, key, change)).await?;
+    propose_idempotent(
+        &ctx.replicated,
+        principal.idempotency_key,
+        command(&principal, key, change),
+    )
+    .await?;
     Ok(())
 }
 
@@ -63,14 +68,14 @@ async fn store_settings(
     is_new: bool,
 ) -> Result<RepositoryRef, Status> {
     let key = parse_key(&request.project, &request.name)?;
-    if already_applied(&ctx.replicated, principal.key).await? {
+    if already_applied(&ctx.replicated, principal.idempotency_key).await? {
         return Ok(key);
     }
 
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let state = &*view.state;
     let settings = settings::parse(request.settings.unwrap_or_default())?;
-    principal.told.say(format!("url {:?}", settings.url));
+    principal.audit_details.set_text(format!("url {:?}", settings.url));
     let change = if is_new {
         RepositoryChange::Add(settings.clone())
     } else {
@@ -101,8 +106,9 @@ fn authorize_url(state: &State, principal: &Principal, url: &str) -> Result<(), 
     }
 
     let token = principal.token.clone();
-    let requirement = AuthzContext { token, role: Some(Role::Admin), place: AuthzScope::All };
-    requirement.permit(state).map_err(|refusal| {
+    let requirement =
+        AuthzContext { token, role: Some(Role::Admin), scope: AuthzScope::AllProjects };
+    requirement.authorize(state).map_err(|refusal| {
         let message = format!("cannot use a path on the coordinator: {}", refusal.message());
         Status::new(refusal.code(), message)
     })

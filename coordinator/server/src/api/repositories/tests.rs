@@ -32,7 +32,8 @@ async fn finalized_server() -> TestServer {
 
 /// Stores a repository without probing it.
 async fn store(server: &TestServer, given: RepositorySettings) {
-    let principal = authentication::user(&server.ctx.replicated, &server.request(())).expect("ada");
+    let principal = authentication::request_principal(&server.ctx.replicated, &server.request(()))
+        .expect("ada");
     let change = RepositoryChange::Add(settings::parse(given).expect("valid settings"));
     let key = parse_key("", "ml").expect("a name");
     change::propose(&server.ctx, principal, &key, change).await.expect("stored");

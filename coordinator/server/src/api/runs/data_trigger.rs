@@ -21,7 +21,7 @@ pub(super) fn requested_change(
         return None;
     }
 
-    let Some(declaration) = TriggerDeclaration::of(pipeline) else {
+    let Some(declaration) = TriggerDeclaration::from_pipeline(pipeline) else {
         // Without a trigger to withdraw, the submission must suit an older state version.
         let key = (project.clone(), TriggerOwner::Submitted(pipeline.name.clone()));
         return state

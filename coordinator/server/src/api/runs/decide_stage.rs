@@ -48,7 +48,8 @@ pub(super) async fn decide(
         principal: principal.name,
         reason: request.reason,
     };
-    propose_idempotent(&ctx.replicated, principal.key, Command::DecideStage(decision)).await?;
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::DecideStage(decision))
+        .await?;
 
     // The decision may have ended the run, which can then be archived at any moment.
     let view =

@@ -77,8 +77,10 @@ pub(super) async fn events(
             if let Ok(history_page) = history_page.as_ref().map_err(drop)
                 && history_page.next > next_number
             {
-                for event in
-                    history_page.items.iter().filter(|event| authorization::sees(&grants, event))
+                for event in history_page
+                    .items
+                    .iter()
+                    .filter(|event| authorization::may_see_event(&grants, event))
                 {
                     if sender.send(Ok(event_view::event(event))).await.is_err() {
                         return;
@@ -141,7 +143,7 @@ fn is_selected(
 ) -> bool {
     event.project.as_ref().is_none_or(|event_project| event_project == project)
         && is_about(event, subject)
-        && authorization::sees(grants, event)
+        && authorization::may_see_event(grants, event)
 }
 
 /// Returns the error for a stream that needs events up to `floor`, which the state has dropped.
@@ -187,7 +189,7 @@ async fn tail_start(
         Some(archived) => {
             archived.map(|mut archived| archived.split_off(archived.len().saturating_sub(limit)))
         }
-        None => ctx.read_model.newest(&project, &subject, limit),
+        None => ctx.read_model.newest_events(&project, &subject, limit),
     });
     let first_in_history =
         history.await.ok().and_then(Result::ok).and_then(|events| Some(events.first()?.number));

@@ -5,7 +5,7 @@ use runyard_leader::liveness::replaceable_at;
 use runyard_leader::node_timeouts::NodeTimeouts;
 use runyard_state::State;
 use runyard_state::entity::{Task, WorkerPhase};
-use runyard_support::instant;
+use runyard_support::format_rfc3339;
 use runyard_types::{AttemptKey, TimestampMs, WorkerKey};
 
 /// Describes where the attempt is and when another may start, if its node is unreachable and its
@@ -16,7 +16,7 @@ pub(crate) fn describe_unreachable_attempt(
     task: &Task,
 ) -> Option<String> {
     let lease = state.lease_of(&task.key)?;
-    let attempt = task.attempts.last().filter(|attempt| !attempt.lease_over)?;
+    let attempt = task.attempts.last().filter(|attempt| !attempt.is_lease_expired)?;
     let node = state.nodes.get(&attempt.workers.first()?.node)?;
     let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
     let (since, until) = replaceable_at(state, timeouts, node, &WorkerKey { attempt, rank: 0 })?;
@@ -26,15 +26,15 @@ pub(crate) fn describe_unreachable_attempt(
          lease of {lease}, and a new attempt may start at {} unless the node returns first",
         node.name,
         node.liveness.as_str(),
-        instant(TimestampMs(since)),
-        instant(TimestampMs(until)),
+        format_rfc3339(TimestampMs(since)),
+        format_rfc3339(TimestampMs(until)),
     ))
 }
 
 /// Describes the earlier attempt that blocks the next one even though it has ended.
 pub(crate) fn describe_blocking_attempt(state: &State, task: &Task) -> Option<String> {
     let lease = state.lease_of(&task.key)?;
-    let attempt = state.holding(task)?;
+    let attempt = state.blocking_attempt(task)?;
     let worker = attempt.workers.iter().find(|worker| worker.phase != WorkerPhase::Released)?;
     let wedged_detail =
         worker.wedged.as_ref().map(|wedged| format!(": {wedged}")).unwrap_or_default();

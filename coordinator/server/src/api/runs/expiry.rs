@@ -57,7 +57,7 @@ pub(super) fn retry_warnings(state: &State, run: &Run) -> Vec<String> {
 
 /// Returns a clause for the error about a result that is not cached, if retention may be the cause.
 pub(super) fn cache_miss_note(state: &State, project: &ProjectName) -> String {
-    let has_expired = |data| state.retention.mark(project, data).is_some();
+    let has_expired = |data| state.retention.expiry_mark(project, data).is_some();
     if !has_expired(RetainedData::Outputs) {
         return String::new();
     }

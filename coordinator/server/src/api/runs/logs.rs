@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Code, Status};
 
 use crate::agents::logs::agent_log::follow_agent_log;
-use crate::agents::logs::reader::{LogPlan, follow};
+use crate::agents::logs::reader::{LogReadPlan, follow};
 use crate::api::names::{self, ResolvedTarget};
 use crate::context::ServerContext;
 use crate::grpc_status;
@@ -156,7 +156,7 @@ async fn send_worker_log(
         0 => request.from_offset,
         lines => tail_offset(ctx, &worker, lines)?,
     };
-    let plan = LogPlan { worker, from, since_ms: request.since_ms, follow: follows };
+    let plan = LogReadPlan { worker, from, since_ms: request.since_ms, follow: follows };
     Ok((follow(&ctx.log_reader_context(), &plan, sender).await?, has_ended))
 }
 
@@ -277,7 +277,7 @@ fn tasks_including_replicas<'a>(
 
 /// Returns whether a task failed or ended in an error. A trial also fails if it has no finite score.
 fn has_failed(state: &State, task: &Task) -> bool {
-    let trial = || TrialSummary::of(task, state.tune_of(task)?.1, state.clock.wall);
+    let trial = || TrialSummary::from_task(task, state.tune_of(task)?.1, state.clock.wall);
     matches!(task.state, TaskState::Failed | TaskState::Error)
         || task.trial().is_some()
             && trial().is_some_and(|summary| summary.status == TrialStatus::Failed)
@@ -327,7 +327,7 @@ fn tail_offset(ctx: &ServerContext, worker: &WorkerKey, lines: u64) -> Result<u6
     let mut line_count = 0;
     for segment in newest_first(&ctx.store, &worker.attempt.task.project, worker_state.log.manifest)
     {
-        let segment = segment.map_err(grpc_status::list)?;
+        let segment = segment.map_err(grpc_status::manifest_chain)?;
         line_count += segment.lines;
         if line_count >= lines {
             return Ok(segment.from);
@@ -371,7 +371,7 @@ mod tests {
             project: ProjectName::default_project(),
             deployment: "digits".parse().expect("a name"),
             revision: 1,
-            what: runyard_state::RevisionOutcome::Failed { reason: "it ended".into() },
+            outcome: runyard_state::RevisionOutcome::Failed { reason: "it ended".into() },
             requests: 0,
             errors: 0,
         }));

@@ -145,11 +145,11 @@ fn device_series(ctx: &ServerContext, task: &Task) -> Vec<DeviceSeries> {
 
     let mut series = Vec::new();
     for worker in workers.filter(|worker| !worker.devices.is_empty()) {
-        let node_devices = ctx.live.devices(&worker.node).into_iter();
+        let node_devices = ctx.soft_state.devices(&worker.node).into_iter();
         let held_devices = node_devices.filter(|device| worker.devices.contains(&device.uuid));
         series.extend(held_devices.filter_map(|device| {
             let last = device.last?;
-            let mut samples = ctx.live.trend(&worker.node, &device.uuid);
+            let mut samples = ctx.soft_state.device_trend(&worker.node, &device.uuid);
             samples.retain(|sample| sample.at_ms < last.at_ms);
             samples.push(last);
             Some(DeviceSeries { node: worker.node.to_string(), device: device.uuid, samples })
@@ -172,7 +172,7 @@ fn device_usage(task: &Task) -> Vec<DeviceUse> {
                 node: node.unwrap_or_default(),
                 device: usage.uuid.clone(),
                 time_ms: usage.time.0,
-                unread_ms: usage.unread.0,
+                unread_ms: usage.unsampled.0,
                 utilization_ratio: usage
                     .busy_permille
                     .map(|permille| f64::from(permille) / 1_000.0),
@@ -183,7 +183,7 @@ fn device_usage(task: &Task) -> Vec<DeviceUse> {
                     .collect(),
                 memory_peak_bytes: usage.memory_peak.map(|bytes| bytes.0),
                 energy_joules: usage.energy_joules.map(|joules| joules as f64),
-                slowed_ms: usage.slowed.map(|throttled| throttled.0),
+                slowed_ms: usage.throttled.map(|throttled| throttled.0),
                 share_thousandths: attempt
                     .workers
                     .get(usage.rank as usize)

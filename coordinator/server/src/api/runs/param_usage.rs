@@ -32,7 +32,7 @@ pub(crate) fn param_usage(
     let mut params_to_scan = Vec::new();
     for name in pipeline.params.keys() {
         let (referencing_stages, other_stages): (Vec<_>, Vec<_>) =
-            pipeline.stages.iter().partition(|stage| stage_spec::mentions(stage, name));
+            pipeline.stages.iter().partition(|stage| stage_spec::mentions_param(stage, name));
         if !referencing_stages.is_empty() && !other_stages.is_empty() {
             params_to_scan.push((name, param_variable(name), other_stages));
         }
@@ -55,7 +55,9 @@ pub(crate) fn param_usage(
         let Some(text) = text_if_uses_params(store, project, file) else { continue };
         for (name, variable, other_stages) in &params_to_scan {
             // A script that builds the variable name from the bare prefix may read any parameter.
-            if stage_spec::names(&text, variable) || stage_spec::names(&text, VARIABLE_PREFIX) {
+            if stage_spec::contains_word(&text, variable)
+                || stage_spec::contains_word(&text, VARIABLE_PREFIX)
+            {
                 let readers = other_stages
                     .iter()
                     .filter(|stage| files_by_stage[&stage.name].contains_key(&file.path));

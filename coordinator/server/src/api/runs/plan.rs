@@ -3,8 +3,8 @@
 pub(super) mod predict;
 
 use runyard_leader::old_agents::mark_old_agents;
-use runyard_leader::scheduling::demands::lasts_ms;
-use runyard_leader::scheduling::placement::{cluster, emptied};
+use runyard_leader::scheduling::demands::max_duration_ms;
+use runyard_leader::scheduling::placement::{cluster_snapshot, without_allocations};
 use runyard_leader::stage_spec;
 use runyard_pipeline::{Input, Source};
 use runyard_proto::v1::{PlanResponse, PlannedStage, SubmitRequest};
@@ -39,8 +39,8 @@ fn build_plan(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanRespon
     submission.warnings.extend(submit::describe_uncached_upstream(ctx, &submission, request)?);
 
     // Compute placements on the current nodes as if they were empty.
-    let mut nodes = emptied(cluster(&view.state));
-    mark_old_agents(&ctx.live, &mut nodes);
+    let mut nodes = without_allocations(cluster_snapshot(&view.state));
+    mark_old_agents(&ctx.soft_state, &mut nodes);
     let run_name =
         runyard_types::RunName { pipeline: submission.pipeline.name.clone(), number: u64::MAX };
 
@@ -87,7 +87,7 @@ fn build_plan(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanRespon
                 mounts: stage.inputs.values().filter_map(mount_path).collect(),
                 container: stage.image.is_some(),
                 needs_new_agent: stage_uses_new_features(&submission.pipeline, stage),
-                lasts_ms: lasts_ms(stage),
+                max_duration_ms: max_duration_ms(stage),
                 ..Demand::new(key, stage.resources.clone())
             };
 

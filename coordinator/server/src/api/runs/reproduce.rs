@@ -40,7 +40,7 @@ pub(crate) async fn reproduce(
         .ok_or_else(|| refusal_for(format!("its run {original_run} has been deleted")))?;
     let new_run = Arc::new(reproducing_run(&view.state, run, task, version).map_err(refusal_for)?);
 
-    storage_quota::check_stored(&ctx.replicated, &ctx.store, project)?;
+    storage_quota::check_storage_quota(&ctx.replicated, &ctx.store, project)?;
     let _guard = ctx.store.guard();
     let check = blocking({
         let ctx = ctx.clone();
@@ -57,7 +57,7 @@ pub(crate) async fn reproduce(
     let command = full_submission(&new_run).into_command(idempotency, Default::default(), true, 0);
     let command = Command::SubmitRun(Box::new(SubmitRun { git: new_run.git.clone(), ..command }));
     view.state.admits(&command).map_err(|refusal| refused(&refusal))?;
-    let run = match propose_idempotent(&ctx.replicated, principal.key, command).await? {
+    let run = match propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await? {
         CommandReply::Run { name, .. } => name.to_string(),
         reply => return Err(unexpected_reply("submit the run", &reply)),
     };

@@ -44,7 +44,7 @@ pub(super) async fn resubmit(
         )));
     }
 
-    storage_quota::check_stored(&ctx.replicated, &ctx.store, &run.project)?;
+    storage_quota::check_storage_quota(&ctx.replicated, &ctx.store, &run.project)?;
     let _guard = ctx.store.guard();
     let submission = blocking({
         let ctx = ctx.clone();
@@ -72,10 +72,10 @@ pub(super) async fn resubmit(
         .state
         .supports_replica_archive_and_run_delete()
         .then(|| run.name.clone());
-    let command = SubmitRun { git: run.git.clone(), again: retry_of, ..command };
+    let command = SubmitRun { git: run.git.clone(), resubmits: retry_of, ..command };
     let command = Command::SubmitRun(Box::new(command));
 
-    match propose_idempotent(&ctx.replicated, principal.key, command).await? {
+    match propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await? {
         CommandReply::Run { name, .. } => Ok(name),
         reply => Err(grpc_status::unexpected_reply("resubmit the run", &reply)),
     }
@@ -138,7 +138,7 @@ fn submission_from_stage(
         submission.policy.note_omitted_stages(&submission.pipeline, &run.pipeline);
     }
     if let Some(root) = run.code_root {
-        let listing = content_key::listing(&ctx.store, &run.project, root);
+        let listing = content_key::list_snapshot_files(&ctx.store, &run.project, root);
         submission.code_files = listing.map_err(|error| {
             Status::internal(format!("failed to read the code snapshot: {error}"))
         })?;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_leader::deploy::capacity::rollout_capacity_warning;
 use runyard_leader::run_policy::concurrency_groups;
-use runyard_leader::scheduling::placement::cluster;
+use runyard_leader::scheduling::placement::cluster_snapshot;
 use runyard_leader::{content_key, git_requirements, stage_spec};
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
@@ -96,7 +96,7 @@ pub(super) async fn submit(
     if !ctx.replicated.local_view().state.has_accepted(&principal.name, key) {
         check_earlier_sweeps(&ctx.history_context(), &submission.project, &submission.pipeline)
             .await?;
-        storage_quota::check_stored(&ctx.replicated, &ctx.store, &submission.project)?;
+        storage_quota::check_storage_quota(&ctx.replicated, &ctx.store, &submission.project)?;
     }
 
     submission.warnings.extend(data_trigger::review(
@@ -116,7 +116,7 @@ pub(super) async fn submit(
 
     match ctx.replicated.propose(command).await.map_err(status)? {
         CommandReply::Run { name, uid, existed } => {
-            principal.told.about(name.to_string());
+            principal.audit_details.set_subject(name.to_string());
             Ok(SubmitResponse {
                 run: name.to_string(),
                 uid: uid.to_string(),
@@ -166,7 +166,7 @@ impl ValidatedSubmission {
             },
             no_cache,
             priority,
-            again: None,
+            resubmits: None,
             policy: self.policy,
             pinned: self.pinned,
             data_trigger: self.data_trigger,
@@ -254,10 +254,11 @@ pub(crate) fn validate(
     warnings.extend(check_placement(&view.state, &project, &pipeline, request.strict)?);
 
     let code_files = match (code_root, blobs) {
-        (Some(root), BlobRequirement::Stored) => content_key::listing(&ctx.store, &project, root)
-            .map_err(|error| {
-            Status::internal(format!("failed to read the code snapshot: {error}"))
-        })?,
+        (Some(root), BlobRequirement::Stored) => {
+            content_key::list_snapshot_files(&ctx.store, &project, root).map_err(|error| {
+                Status::internal(format!("failed to read the code snapshot: {error}"))
+            })?
+        }
         _ => request.code_files.clone(),
     };
     warnings.extend(git_requirements::version_1_warning(
@@ -352,7 +353,7 @@ fn check_placement(
     pipeline: &Pipeline,
     is_strict: bool,
 ) -> Result<Vec<String>, Status> {
-    let cluster = cluster(state);
+    let cluster = cluster_snapshot(state);
     let mut warnings = Vec::new();
     for stage in &pipeline.stages {
         // A built-in stage fits wherever the stages that need it do.
@@ -382,7 +383,7 @@ fn check_placement(
 /// Returns a message if the stage has an image but no node can run containers.
 fn missing_container_support(cluster: &ClusterSnapshot, stage: &Stage) -> Option<String> {
     let image = stage.image.as_ref()?;
-    let lacks_runtime = cluster.nodes.values().all(|node| !node.containers);
+    let lacks_runtime = cluster.nodes.values().all(|node| !node.has_containers);
     lacks_runtime.then(|| {
         format!(
             "no node has podman or docker to run image {image}; `runyard doctor --node NAME` shows why"

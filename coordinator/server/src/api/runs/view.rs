@@ -1,6 +1,8 @@
 //! Converts runs, stages, tasks and attempts to response messages.
 
-use runyard_history::run_summary::{add_usage_and_cost, base, idle, stage_base};
+use runyard_history::run_summary::{
+    add_usage_and_cost, describe_idle_devices, run_base, stage_base,
+};
 use runyard_history::run_trigger::waiting_for;
 use runyard_history::stage_approval::describe_awaited_approval;
 use runyard_leader::reports::checkpoints;
@@ -20,7 +22,7 @@ use crate::api::sweeps;
 
 /// Returns a run with all of its details.
 pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1::Run {
-    let mut view = base(state, run);
+    let mut view = run_base(state, run);
     view.waiting_for = waiting_for(state, run);
     if let Some(trigger) = &mut view.trigger {
         trigger.awaits_gate_approval = state.awaits_gate_approval(run);
@@ -83,7 +85,7 @@ fn trial(
     tune: &Tune,
     trial_task: &Task,
 ) -> Option<v1::Task> {
-    let summary = TrialSummary::of(trial_task, tune, state.clock.wall)?;
+    let summary = TrialSummary::from_task(trial_task, tune, state.clock.wall)?;
     let mut view = task(state, soft_state, trial_task);
     summary.status.as_str().clone_into(&mut view.trial);
     if summary.status == TrialStatus::Failed {
@@ -127,7 +129,7 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
                 "{lost}; a new attempt will replace it when capacity is available, unless the node returns \
                  first"
             ),
-            (None, Some(attempt)) if attempt.is_behind() => describe_prefetch_wait(attempt),
+            (None, Some(attempt)) if attempt.is_prefetched() => describe_prefetch_wait(attempt),
             (None, _) => {
                 exclusive::describe_unreachable_attempt(state, soft_state.timeouts(), task)
                     .unwrap_or_else(|| task.reason.clone())
@@ -139,7 +141,7 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         warning: diagnosis::hang_warning(task)
             .or_else(|| {
                 checkpoint_warning(state, soft_state, task, last_attempt?)
-                    .or_else(|| idle(last_attempt?))
+                    .or_else(|| describe_idle_devices(last_attempt?))
             })
             .unwrap_or_else(|| task.result.warning.clone()),
         logs: match last_attempt {
@@ -170,10 +172,10 @@ fn checkpoint_warning(
     }
 
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
-    let report = |rank| soft_state.worker(&WorkerKey { attempt: key.clone(), rank });
+    let report = |rank| soft_state.worker_report(&WorkerKey { attempt: key.clone(), rank });
     let reports: Option<Vec<WorkerReport>> =
         (0..attempt.workers.len() as u32).map(report).collect();
-    checkpoints::complaint(state, &key, attempt, &reports?)
+    checkpoints::checkpoint_warning(state, &key, attempt, &reports?)
 }
 
 /// Returns when the attempt started. A short attempt's start and end are reported together, so its
@@ -199,7 +201,7 @@ fn task_state_label(state: &State, task: &Task, last_attempt: Option<&Attempt>) 
     });
     if has_unreachable_node {
         "unknown".to_owned()
-    } else if attempt.is_behind() {
+    } else if attempt.is_prefetched() {
         TaskState::Queued.as_str().to_owned()
     } else if attempt.started_at.is_none() {
         "starting".to_owned()
@@ -211,8 +213,11 @@ fn task_state_label(state: &State, task: &Task, last_attempt: Option<&Attempt>) 
 /// Describes where a prefetched task is waiting.
 fn describe_prefetch_wait(attempt: &Attempt) -> String {
     let node = attempt.workers.first().map(|worker| worker.node.to_string()).unwrap_or_default();
-    let predecessor =
-        attempt.after.as_ref().map(|predecessor| predecessor.task.to_string()).unwrap_or_default();
+    let predecessor = attempt
+        .predecessor
+        .as_ref()
+        .map(|predecessor| predecessor.task.to_string())
+        .unwrap_or_default();
     format!("queued on node {node} behind {predecessor}")
 }
 
@@ -260,7 +265,7 @@ fn attempt(
             .enumerate()
             .map(|(rank, attempt_worker)| {
                 let key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-                worker(&key, attempt_worker, soft_state.worker(&key), attempt)
+                worker(&key, attempt_worker, soft_state.worker_report(&key), attempt)
             })
             .collect(),
         placed_ms: attempt.placed_at.0,

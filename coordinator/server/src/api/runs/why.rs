@@ -17,7 +17,7 @@ use runyard_leader::git_requirements;
 use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::permissions::check_owner_may_submit;
 use runyard_leader::scheduling::demands::queue_including_task;
-use runyard_leader::scheduling::placement::{cluster, devices};
+use runyard_leader::scheduling::placement::{cluster_snapshot, devices};
 use runyard_leader::scheduling::queue_report::queue_report;
 use runyard_leader::scheduling::sharing::add_sharing;
 use runyard_pipeline::Source;
@@ -111,7 +111,7 @@ pub(super) fn why(
 /// Returns the scheduler's view of the cluster with the workers that hold each node's resources, so
 /// that reasons can name them.
 fn cluster_snapshot_with_holders(state: &State, grants: &Grants) -> ClusterSnapshot {
-    let mut cluster = cluster(state);
+    let mut cluster = cluster_snapshot(state);
     let visible_name = |worker: &WorkerKey| match grants.role_in(Some(&worker.attempt.task.project))
     {
         Some(_) => worker.to_string(),
@@ -129,13 +129,13 @@ fn cluster_snapshot_with_holders(state: &State, grants: &Grants) -> ClusterSnaps
 
         let allocations = node.workers.iter().filter_map(|worker| {
             let (task, attempt) = state.attempt(&worker.attempt)?;
-            (!attempt.is_behind()).then(|| WorkerAllocation {
+            (!attempt.is_prefetched()).then(|| WorkerAllocation {
                 name: visible_name(worker),
                 cpu: task.resources.cpu,
                 memory: task.resources.memory,
             })
         });
-        entry.tenants = allocations.collect();
+        entry.allocations = allocations.collect();
     }
     cluster
 }
@@ -180,7 +180,9 @@ impl OtherProjectTasks {
         };
         match reason {
             WaitReason::Reserved { task } => WaitReason::Reserved { task: name(task) }.to_string(),
-            WaitReason::Emptied { task } => WaitReason::Emptied { task: name(task) }.to_string(),
+            WaitReason::BeingFreed { task } => {
+                WaitReason::BeingFreed { task: name(task) }.to_string()
+            }
             other => other.to_string(),
         }
     }
@@ -286,7 +288,7 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
     };
 
     if let Some(reservation) = state
-        .rooms
+        .preemption_reservations
         .get(&task.key)
         .filter(|reservation| state.is_preemption_in_progress(reservation))
     {
@@ -300,7 +302,7 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
 /// node.
 fn describe_quota_wait(project: &ProjectName, reason: &WaitReason) -> Option<String> {
     match reason {
-        WaitReason::Quota { wanted: requested, held, most: limit } => {
+        WaitReason::Quota { requested, held, limit } => {
             let alternative = if requested > limit {
                 ""
             } else {
@@ -312,7 +314,7 @@ fn describe_quota_wait(project: &ProjectName, reason: &WaitReason) -> Option<Str
                 "{reason}; {alternative}an admin can raise the quota: `runyard quota set {project} --gpus {needed_gpus}`"
             ))
         }
-        WaitReason::QuotaKept { .. } => Some(reason.to_string()),
+        WaitReason::QuotaReserved { .. } => Some(reason.to_string()),
         _ => None,
     }
 }

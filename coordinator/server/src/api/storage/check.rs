@@ -28,7 +28,7 @@ pub(super) fn check(
         StorageCheckReport { location: store.location().to_string(), ..Default::default() };
 
     // The packs of a store that cannot be reached would all seem to be lost.
-    if let Err(error) = store.reach().and_then(|()| store.side_files().probe()) {
+    if let Err(error) = store.check_reachable().and_then(|()| store.side_files().probe()) {
         report.probe = "failed".to_owned();
         report.items.push(problem(None, "store", error_chain(&error)));
         return Ok(report);
@@ -72,7 +72,7 @@ fn check_project(
         problem_by_chunk.extend(pack.chunks.iter().map(|chunk| (*chunk, index)));
         problems.push(StorageProblem {
             subject: pack.pack,
-            ..problem(Some(project), "pack", pack.why)
+            ..problem(Some(project), "pack", pack.reason)
         });
     }
     // A pack that was already gone when the store was opened has left no name.
@@ -130,7 +130,7 @@ fn current_roots(
     project: &ProjectName,
     visit: &mut dyn FnMut(StorageRoot<'_>),
 ) -> Result<(), RootsError> {
-    storage_roots::roots(&ctx.replicated.local_view().state, &ctx.store, project, |root| {
+    storage_roots::visit_roots(&ctx.replicated.local_view().state, &ctx.store, project, |root| {
         if root.kind != StorageKind::Cache {
             visit(root);
         }

@@ -7,7 +7,7 @@ use runyard_blobs::BlobStore;
 use runyard_pipeline::{DatasetAt, DatasetRef};
 use runyard_proto::v1::{StorageExplanation, StorageKeeper, StoredItem};
 use runyard_state::{BlobLifetime, BlobOwner, BlobPart, BlobRef, RetentionRules, State};
-use runyard_support::minute;
+use runyard_support::format_utc_minute;
 use runyard_types::{AliasName, Digest, ProjectName};
 use tonic::Status;
 
@@ -196,9 +196,11 @@ fn ranked_keeper(root: &StorageRoot<'_>) -> (u64, StorageKeeper) {
         BlobLifetime::Unfinished => {
             (u64::MAX - 3, "its retention begins when it ends".to_owned(), None)
         }
-        BlobLifetime::Retained(data, Some(at)) => {
-            (at.0, format!("{} (retention for {})", minute(at), data.as_str()), Some(at.0))
-        }
+        BlobLifetime::Retained(data, Some(at)) => (
+            at.0,
+            format!("{} (retention for {})", format_utc_minute(at), data.as_str()),
+            Some(at.0),
+        ),
         BlobLifetime::Retained(data, None) | BlobLifetime::Expired(data) => (
             u64::MAX - 2,
             format!("no limit (the retention for {} is `never`)", data.as_str()),
@@ -228,7 +230,7 @@ pub(super) fn explain(
     let sources = RootSources::load(state, store).map_err(|error| roots_failed(&error))?;
     job.begin(format!("listing the references of project {project}"), 0)?;
     let visit_roots = |visit: &mut dyn FnMut(StorageRoot<'_>)| {
-        sources.roots(project, visit).map_err(|error| roots_failed(&error))
+        sources.visit_roots(project, visit).map_err(|error| roots_failed(&error))
     };
 
     let items = match items {

@@ -42,7 +42,8 @@ pub(super) async fn set(
     }
 
     let command = SetRetention { project: project.clone(), periods, principal: principal.name };
-    propose_idempotent(&ctx.replicated, principal.key, Command::SetRetention(command)).await?;
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::SetRetention(command))
+        .await?;
     Ok(policy(&ctx.replicated.local_view().state, project.as_ref()))
 }
 
@@ -65,8 +66,8 @@ fn project_or_all(text: &str) -> Result<Option<ProjectName>, Status> {
 fn policy(state: &State, project: Option<&ProjectName>) -> RetentionPolicy {
     let retention = &state.retention;
     let rule = |data: RetainedData| {
-        let project_period = project.and_then(|project| retention.own_period(project, data));
-        let mark = project.and_then(|project| retention.mark(project, data));
+        let project_period = project.and_then(|project| retention.project_period(project, data));
+        let mark = project.and_then(|project| retention.expiry_mark(project, data));
         RetentionRule {
             kind: data.as_str().to_owned(),
             keep_ms: project_period

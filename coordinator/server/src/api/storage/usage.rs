@@ -27,7 +27,7 @@ pub(super) fn measure(
         job.begin(format!("measuring project {project}"), unreferenced)?;
 
         let mut by_kind: BTreeMap<StorageKind, BTreeSet<RootKey>> = BTreeMap::new();
-        let listing = sources.roots(project, &mut |root| {
+        let listing = sources.visit_roots(project, &mut |root| {
             by_kind.entry(root.kind).or_default().insert((root.digest, root.shape));
         });
         listing.map_err(|error| roots_failed(&error))?;

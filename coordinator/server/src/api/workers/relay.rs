@@ -104,7 +104,7 @@ pub(super) async fn relay(
         }
     };
 
-    ctx.audit.note(session.into_audit_record(&end_reason));
+    ctx.audit.record(session.into_audit_record(&end_reason));
 }
 
 /// Forwards the agent's output to the user until it ends. Returns a description of how it ended.

@@ -98,8 +98,8 @@ pub(super) fn authorize(
 
     let role = if is_owner { Role::Submitter } else { Role::Operator };
     let scope = authorization::AuthzScope::Project(task.project.clone());
-    let requirement = AuthzContext { token: token.to_owned(), role: Some(role), place: scope };
-    requirement.permit(state).map_err(|status| {
+    let requirement = AuthzContext { token: token.to_owned(), role: Some(role), scope };
+    requirement.authorize(state).map_err(|status| {
         if is_owner {
             return status;
         }

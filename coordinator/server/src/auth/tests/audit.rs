@@ -20,7 +20,7 @@ impl AccessFixture {
         let request = ulid::Ulid::generate().to_string();
         let (call, result) = ("mark".to_owned(), "ok".to_owned());
         let subject = request.clone();
-        audit.note(AuditRecord {
+        audit.record(AuditRecord {
             request: request.clone(),
             call,
             result,
@@ -145,7 +145,7 @@ async fn granted_access_is_audited_without_secrets() {
 #[tokio::test(flavor = "multi_thread")]
 async fn http_request_without_token_is_rejected_but_not_audited() {
     let world = AccessFixture::new().await;
-    let rule = ROUTES.iter().find(|rule| rule.call == "/api/v1/status").expect("a route");
+    let rule = ROUTES.iter().find(|rule| rule.path == "/api/v1/status").expect("a route");
     assert_eq!(world.visit(rule, "", None).await, 401);
     assert_eq!(world.noted().await, [], "the page asks before anybody has logged in");
     let unknown = UserToken::generate().expose();

@@ -16,7 +16,7 @@ use crate::cluster::join::PeerJoinService;
 impl AccessFixture {
     /// Creates a join token, as an admin would.
     async fn join_token(&self, kind: TokenKind) -> JoinToken {
-        let token = JoinToken::generate(self.stage.ctx.group.authorities().shown.pin());
+        let token = JoinToken::generate(self.stage.ctx.identity.authorities().current.pin());
         let create = CreateToken {
             id: token.id.as_str().to_owned(),
             kind,
@@ -69,7 +69,7 @@ async fn a21_join_rpcs_require_join_token_of_matching_kind() {
     let services = routes::services(&world.stage.ctx).add_service(GroupServer::new(enter));
     world.router = routes::with_auth(&world.stage.ctx, services);
     let mut asked = 0;
-    for rule in CALLS.iter().filter(|rule| rule.whom == CallerKind::Newcomers) {
+    for rule in RPCS.iter().filter(|rule| rule.callers == CallerKind::JoiningHosts) {
         let ask = async |token: &JoinToken| {
             let (id, secret) = (token.id.as_str().to_owned(), token.secret.expose().to_owned());
             let answer = if rule.name() == "Enrol/Join" {
@@ -79,7 +79,7 @@ async fn a21_join_rpcs_require_join_token_of_matching_kind() {
                     node: "n-1".to_owned(),
                     ..JoinRequest::default()
                 };
-                world.send(rule.call, &join, None, None).await
+                world.send(rule.path, &join, None, None).await
             } else {
                 let state_version = runyard_state::STATE_VERSION;
                 let enter = EnterRequest {
@@ -88,7 +88,7 @@ async fn a21_join_rpcs_require_join_token_of_matching_kind() {
                     state_version,
                     ..EnterRequest::default()
                 };
-                world.send(rule.call, &enter, None, None).await
+                world.send(rule.path, &enter, None, None).await
             };
             code(&answer)
         };
@@ -96,12 +96,12 @@ async fn a21_join_rpcs_require_join_token_of_matching_kind() {
         let peers = world.join_token(TokenKind::PeerJoin).await;
         let (right, wrong) =
             if rule.name() == "Enrol/Join" { (agents, peers) } else { (peers, agents) };
-        let unknown = JoinToken::generate(world.stage.ctx.group.authorities().shown.pin());
+        let unknown = JoinToken::generate(world.stage.ctx.identity.authorities().current.pin());
         for token in [&wrong, &unknown] {
-            assert_eq!(ask(token).await, Code::PermissionDenied, "{}", rule.call);
+            assert_eq!(ask(token).await, Code::PermissionDenied, "{}", rule.path);
         }
         let code = ask(&right).await;
-        assert!(!is_refused(code) && code != Code::Unimplemented, "{code:?}: {}", rule.call);
+        assert!(!is_refused(code) && code != Code::Unimplemented, "{code:?}: {}", rule.path);
         asked += 1;
     }
     assert_eq!(asked, 2);
@@ -113,28 +113,28 @@ async fn a21_agents_authenticate_by_key_and_access_only_granted_projects_blobs()
     let node = world.node("n-1", Digest::of(b"its key")).await;
     let other = agent("n-1".parse().expect("a name"), Digest::of(b"another key"));
     let project = OWN.parse().expect("a name");
-    world.stage.ctx.live.grant(&"n-1".parse().expect("a name"), &project);
-    for rule in CALLS {
+    world.stage.ctx.soft_state.grant(&"n-1".parse().expect("a name"), &project);
+    for rule in RPCS {
         let ask = async |project: &str, info: &ConnectInfo| {
             let message = empty(rule, project);
-            code(&world.send(rule.call, &message, None, Some(info.clone())).await)
+            code(&world.send(rule.path, &message, None, Some(info.clone())).await)
         };
         let (own, foreign) = (ask(OWN, &node).await, ask(OWN, &other).await);
-        match rule.whom {
+        match rule.callers {
             CallerKind::Agents => {
-                assert!(!is_refused(own), "{own:?}: {}", rule.call);
-                assert!(is_refused(foreign), "{foreign:?}: {}", rule.call);
+                assert!(!is_refused(own), "{own:?}: {}", rule.path);
+                assert!(is_refused(foreign), "{foreign:?}: {}", rule.path);
             }
             CallerKind::UsersAndAgents(_) => {
-                assert!(!is_refused(own), "{own:?}: {}", rule.call);
-                assert!(is_refused(foreign), "{foreign:?}: {}", rule.call);
+                assert!(!is_refused(own), "{own:?}: {}", rule.path);
+                assert!(is_refused(foreign), "{foreign:?}: {}", rule.path);
                 let elsewhere = ask(OTHER, &node).await;
-                assert!(is_refused(elsewhere), "{elsewhere:?}: {}", rule.call);
+                assert!(is_refused(elsewhere), "{elsewhere:?}: {}", rule.path);
             }
             CallerKind::Users(_) | CallerKind::Peers => {
-                assert!(is_refused(own), "{own:?}: {}", rule.call)
+                assert!(is_refused(own), "{own:?}: {}", rule.path)
             }
-            CallerKind::Newcomers | CallerKind::Everybody => {}
+            CallerKind::JoiningHosts | CallerKind::Everybody => {}
         }
     }
 }
@@ -142,12 +142,12 @@ async fn a21_agents_authenticate_by_key_and_access_only_granted_projects_blobs()
 #[tokio::test(flavor = "multi_thread")]
 async fn a21_peer_rpcs_are_rejected_on_the_client_port() {
     let world = AccessFixture::new().await;
-    let rules = CALLS.iter().filter(|rule| rule.whom == CallerKind::Peers);
+    let rules = RPCS.iter().filter(|rule| rule.callers == CallerKind::Peers);
     let mut asked = 0;
     for rule in rules {
-        let answer = world.send(rule.call, &empty(rule, ""), None, None).await;
+        let answer = world.send(rule.path, &empty(rule, ""), None, None).await;
         let status = Status::from_header_map(answer.headers()).expect("it is refused");
-        assert_eq!(status.code(), Code::PermissionDenied, "{}", rule.call);
+        assert_eq!(status.code(), Code::PermissionDenied, "{}", rule.path);
         assert!(status.message().contains("on the peer port"), "{status:?}");
         asked += 1;
     }
@@ -162,10 +162,10 @@ async fn a20_agent_rpc_without_client_certificate_is_rejected_despite_token() {
     world.node("n-1", Digest::of(b"its key")).await;
     let admin = world.stage.token.clone();
     let mut asked = 0;
-    for rule in CALLS.iter().filter(|rule| rule.whom == CallerKind::Agents) {
+    for rule in RPCS.iter().filter(|rule| rule.callers == CallerKind::Agents) {
         for token in [None, Some(admin.as_str())] {
-            let answer = world.send(rule.call, &empty(rule, ""), token, Some(stranger(7))).await;
-            assert_eq!(code(&answer), Code::Unauthenticated, "{}", rule.call);
+            let answer = world.send(rule.path, &empty(rule, ""), token, Some(stranger(7))).await;
+            assert_eq!(code(&answer), Code::Unauthenticated, "{}", rule.path);
             asked += 1;
         }
     }
@@ -198,7 +198,7 @@ async fn a42_token_guessing_is_throttled_without_blocking_other_clients() {
     assert_eq!(ask(&right, 7).await, Code::Ok, "who came from there before still does");
     assert_eq!(ask(&bob, 8).await, Code::Ok, "from elsewhere");
     // The address is blocked for joining and logging in, too.
-    let join = JoinToken::generate(world.stage.ctx.group.authorities().shown.pin());
+    let join = JoinToken::generate(world.stage.ctx.identity.authorities().current.pin());
     let join = JoinRequest {
         token_id: join.id.as_str().to_owned(),
         token_secret: join.secret.expose().to_owned(),

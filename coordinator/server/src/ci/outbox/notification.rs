@@ -29,13 +29,13 @@ pub(super) async fn send(
     let OutboxMessage::Notification { target, on: occasion, event, run } = message else {
         return Ok(());
     };
-    let project = event.home();
+    let project = event.archive_project();
     let secret =
         |name| ctx.repository_access.secret(&ctx.replicated.local_view().state, &project, name);
     let url = secret(&target.url)?;
 
     let ui_url = configured_ui_url(&ctx.replicated.local_view().state, &project, run.as_ref());
-    let links = PageLinks::new(&ui_url, &ctx.group.page, &project);
+    let links = PageLinks::new(&ui_url, &ctx.identity.web_url, &project);
     let link = run.as_ref().map_or_else(|| links.deployments(), |run| links.run(run));
     let event = &with_candidate(&ctx.replicated.local_view().state, event);
 
@@ -44,7 +44,7 @@ pub(super) async fn send(
         NotifyFormat::Json { signing_key } => {
             let signing_key = secret(signing_key)?;
             // Event numbers repeat across clusters and after a restore, hence the other parts.
-            let id = format!("msg_{}", Digest::of(&encode(&(&ctx.group.id, key, event.at))));
+            let id = format!("msg_{}", Digest::of(&encode(&(&ctx.identity.id, key, event.at))));
             let now_s = runyard_support::wall_ms() / 1_000;
             let body = json_body(&id, *occasion, event, &link);
             send_signed(&url, signing_key.as_bytes(), &id, now_s, &body).await?;
@@ -55,7 +55,7 @@ pub(super) async fn send(
 
 /// Returns the event, adding to a deploy stage's request for approval what the stage would serve.
 fn with_candidate(state: &State, event: &Event) -> Event {
-    let project = event.home();
+    let project = event.archive_project();
     let mut event = event.clone();
     if let EventKind::StageApprovalRequested { run, stage, reason, .. } = &mut event.kind
         && let Some(run) = state.run(&project, run)
@@ -104,7 +104,7 @@ fn slack_text(occasion: NotifyOn, event: &Event, link: &str) -> String {
         "{title}: <{}|{}> in project {}\n{message}",
         escape_slack(link),
         escape(&event.kind.subject()),
-        event.home(),
+        event.archive_project(),
     )
 }
 
@@ -113,7 +113,7 @@ fn json_body(id: &str, occasion: NotifyOn, event: &Event, link: &str) -> Value {
     json!({
         "id": id,
         "event": occasion.as_str(),
-        "project": event.home().to_string(),
+        "project": event.archive_project().to_string(),
         "subject": event.kind.subject(),
         "message": event.kind.message(),
         "run": event.kind.run().map(ToString::to_string),

@@ -7,7 +7,7 @@ use runyard_state::entity::{
     DataFiring, RunTrigger, TriggerDeclaration, TriggerEvent, TriggerOwner,
 };
 use runyard_state::{Command, RefuseFiring, SetRepositoryTriggers};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 
 use super::files::{PipelineFile, PipelineFiles, status_contexts};
 use super::pass::{Failure, Poll, TEXT_BYTES_MAX, reason_of};
@@ -59,7 +59,7 @@ impl Poll<'_> {
                 // The trigger stays, so that each version that starts no run is reported.
                 PipelineFile::Invalid(_) => recorded.get(path).cloned(),
                 PipelineFile::Missing | PipelineFile::Valid(_) => {
-                    TriggerDeclaration::of(file.pipeline()?)
+                    TriggerDeclaration::from_pipeline(file.pipeline()?)
                 }
             };
             Some((path.clone(), declaration?))
@@ -116,7 +116,9 @@ impl Poll<'_> {
         let reason = match started {
             Ok(()) => return Ok(()),
             Err(Failure::Retry(problem)) => return Err(problem),
-            Err(Failure::NoRun(no_run)) => shortened(reason_of(&no_run), 3 * TEXT_BYTES_MAX),
+            Err(Failure::NoRun(no_run)) => {
+                truncate_with_ellipsis(reason_of(&no_run), 3 * TEXT_BYTES_MAX)
+            }
         };
         self.record_no_run(&git_ref, (&commit).into(), path, &format!("{firing}: {reason}"))
             .await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use runyard_pipeline::{Parsed, Pipeline, Severity, parse};
 use runyard_state::PollUpdate;
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_transport::task::blocking;
 
 use super::pass::Poll;
@@ -66,7 +66,7 @@ impl PipelineFile {
                     diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error);
                 let errors: Vec<String> =
                     errors.take(10).map(|diagnostic| diagnostic.render(&text)).collect();
-                Self::Invalid(shortened(&errors.join("\n"), DIAGNOSTICS_BYTES_MAX))
+                Self::Invalid(truncate_with_ellipsis(&errors.join("\n"), DIAGNOSTICS_BYTES_MAX))
             }
         }
     }

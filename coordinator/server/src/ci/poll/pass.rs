@@ -10,7 +10,7 @@ use runyard_state::entity::{
     CheckOutcome, Repository, RepositoryRef, Run, RunTrigger, TriggerDecision,
 };
 use runyard_state::{CancelRun, Command, PollUpdate, RecordPoll};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::encode;
 use tokio::sync::Semaphore;
 
@@ -192,9 +192,9 @@ impl<'a> Poll<'a> {
         let decision = TriggerDecision {
             git_ref: git_ref.to_owned(),
             commit: commit.id.to_owned(),
-            subject: shortened(commit.subject, TEXT_BYTES_MAX),
+            subject: truncate_with_ellipsis(commit.subject, TEXT_BYTES_MAX),
             file: file.to_owned(),
-            reason: shortened(&reason.join(" "), 2 * TEXT_BYTES_MAX),
+            reason: truncate_with_ellipsis(&reason.join(" "), 2 * TEXT_BYTES_MAX),
             ..TriggerDecision::default()
         };
         self.record(PollUpdate::Decision(decision)).await

@@ -7,7 +7,7 @@ use runyard_leader::triggers::{Firing, firing, schedule_name};
 use runyard_pipeline::Schedule;
 use runyard_state::PollUpdate;
 use runyard_state::entity::{RunTrigger, TriggerEvent};
-use runyard_support::{minute, wall_ms};
+use runyard_support::{format_utc_minute, wall_ms};
 use runyard_types::TimestampMs;
 
 use super::files::{PipelineFile, ValidFile, status_contexts};
@@ -93,7 +93,8 @@ impl Poll<'_> {
             Ok(()) => Ok(()),
             Err(Failure::Retry(problem)) => Err(problem),
             Err(Failure::NoRun(no_run)) => {
-                let reason = format!("schedule at {}: {}", minute(fired_at), reason_of(&no_run));
+                let reason =
+                    format!("schedule at {}: {}", format_utc_minute(fired_at), reason_of(&no_run));
                 self.record_no_run(&git_ref, (&commit).into(), path, &reason).await
             }
         }

@@ -9,7 +9,7 @@ use runyard_blobs::files::{
 use runyard_blobs::store::ImportError;
 use runyard_blobs::{BlobStore, RelPath};
 use runyard_pipeline::{Code, Diagnostic, Severity, Source, snapshot_warnings};
-use runyard_support::{error_chain, shortened};
+use runyard_support::{error_chain, truncate_with_ellipsis};
 use runyard_types::{Digest, ProjectName};
 
 use super::files::ValidFile;
@@ -88,7 +88,8 @@ pub(super) fn store(
 
 fn limit_warnings(warnings: &[String]) -> Vec<String> {
     let first = warnings.iter().take(WARNINGS_MAX);
-    let mut shown: Vec<String> = first.map(|text| shortened(text, WARNING_BYTES_MAX)).collect();
+    let mut shown: Vec<String> =
+        first.map(|text| truncate_with_ellipsis(text, WARNING_BYTES_MAX)).collect();
     if warnings.len() > WARNINGS_MAX {
         let more = warnings.len() - WARNINGS_MAX;
         shown.push(format!("{more} more; `runyard plan` in a clone shows all"));

@@ -12,7 +12,7 @@ use runyard_state::entity::{
     CheckOutcome, CommitAncestry, RunPolicy, RunTrigger, TriggerEvent, TriggerOwner,
 };
 use runyard_state::{Command, CommandError, DataTriggerChange, IdempotencyKey, State, SubmitRun};
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_transport::task::blocking;
 use runyard_types::Uid;
 use tonic::Code;
@@ -123,7 +123,7 @@ impl Poll<'_> {
     async fn build(&self, request: &RunRequest<'_>) -> Result<(SubmitRun, Vec<String>), Failure> {
         let RunRequest { trigger, commit, .. } = request;
         let project = self.key.0.clone();
-        storage_quota::check_stored(&self.ctx.replicated, &self.ctx.store, &project)
+        storage_quota::check_storage_quota(&self.ctx.replicated, &self.ctx.store, &project)
             .map_err(|status| Problem::transient(status.message()))?;
 
         let _permit = self.transfers.acquire().await;
@@ -131,8 +131,8 @@ impl Poll<'_> {
         let git = v1::Git {
             commit: commit.id.clone(),
             branch: request.branch.clone(),
-            author: shortened(&commit.author, TEXT_BYTES_MAX),
-            subject: shortened(&commit.subject, TEXT_BYTES_MAX),
+            author: truncate_with_ellipsis(&commit.author, TEXT_BYTES_MAX),
+            subject: truncate_with_ellipsis(&commit.subject, TEXT_BYTES_MAX),
             dirty: false,
             remote: self.repository.settings.url.clone(),
             tag: trigger.git_ref.strip_prefix("refs/tags/").unwrap_or_default().to_owned(),
@@ -178,7 +178,7 @@ impl Poll<'_> {
                     Ok((validated.into_command(idempotency, git, false, 0), stored.warnings))
                 }
                 Err(status) if status.code() == Code::InvalidArgument => {
-                    Err(Failure::invalid(shortened(status.message(), 8 << 10)))
+                    Err(Failure::invalid(truncate_with_ellipsis(status.message(), 8 << 10)))
                 }
                 Err(status) => Err(Problem::transient(status.message()).into()),
             }

@@ -85,7 +85,7 @@ pub(super) async fn check_locally(
         }
 
         // The local disk may be full now, or by the time everything is copied.
-        prepare(&migration.home, &target).map_err(|error| error_chain(&error))?;
+        prepare(&migration.data_dir, &target).map_err(|error| error_chain(&error))?;
         target.folder().map_or(Ok(()), |_| claim(&ctx, &target).map(drop))
     });
     check.await.map_err(Status::failed_precondition)
@@ -93,7 +93,7 @@ pub(super) async fn check_locally(
 
 /// Probes `target` and marks it as the target of a move. Idempotent. Blocks.
 pub(super) fn claim(ctx: &ClusterContext, target: &BlobLocation) -> Result<StoreFiles, String> {
-    let setup = ctx.blob_migration.setup(&ctx.group.id, 0);
+    let setup = ctx.blob_migration.setup(&ctx.identity.id, 0);
     let claimed = connect(target)
         .and_then(|target| setup.claim(ctx.store.location(), &target).map(|()| target));
     claimed.map_err(|error| error_chain(&error))
@@ -104,12 +104,12 @@ pub(super) async fn check_peers(
     ctx: &ClusterContext,
     target: Option<&BlobLocation>,
 ) -> Result<(), String> {
-    let Some(transport) = &ctx.links else { return Ok(()) };
+    let Some(transport) = &ctx.peer_transport else { return Ok(()) };
     let other_peers: Vec<(u64, String)> = {
         let view = ctx.replicated.local_view();
         let started_peers =
             view.state.peers.iter().filter(|(_, peer)| !peer.removed && !peer.address.is_empty());
-        let other_peers = started_peers.filter(|(id, _)| **id != ctx.group.peer);
+        let other_peers = started_peers.filter(|(id, _)| **id != ctx.identity.peer);
         other_peers.map(|(id, peer)| (*id, peer.address.clone())).collect()
     };
 
@@ -145,7 +145,7 @@ pub(crate) async fn answer_check(
         let ctx = ctx.clone();
         let check = run_step("check the new blob store", move || {
             let location = parse_location(target.as_ref()).map_err(|error| error_chain(&error))?;
-            let setup = ctx.blob_migration.setup(&ctx.group.id, 0);
+            let setup = ctx.blob_migration.setup(&ctx.identity.id, 0);
             connect(&location)
                 .and_then(|files| setup.check_claimed(&files))
                 .map_err(|error| error_chain(&error))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use runyard_blobs::store::{BlobLocation, StoreCopy, StoreFiles};
-use runyard_datadir::blob_dir::remember;
+use runyard_datadir::blob_dir::record_location;
 use runyard_state::{Command, RecordBlobMove};
 use runyard_support::error_chain;
 
@@ -30,7 +30,7 @@ struct MoveAttempt {
 }
 
 /// Moves the blobs to `target`, and leaves the reason of a failure for the next request.
-pub(super) async fn carry(ctx: ClusterContext, target: BlobLocation) {
+pub(super) async fn run_move(ctx: ClusterContext, target: BlobLocation) {
     let attempt = MoveAttempt { term: ctx.replicated.status().term, ctx, target };
     let migration = &attempt.ctx.blob_migration;
     let _collection_pause = attempt.ctx.store.pause_collection().await;
@@ -64,9 +64,10 @@ impl MoveAttempt {
 
         let migration = &self.ctx.blob_migration;
         if !self.ctx.store.is_shared() {
-            let data_dir = migration.home.clone();
+            let data_dir = migration.data_dir.clone();
             let target = self.target.clone();
-            let record = move || remember(&data_dir, &target).map_err(|error| error_chain(&error));
+            let record =
+                move || record_location(&data_dir, &target).map_err(|error| error_chain(&error));
             run_step("record the new blob store", record).await?;
             tracing::info!(to = %self.target, "blobs copied; restarting with the new blob store");
             migration.restart();
@@ -97,7 +98,7 @@ impl MoveAttempt {
         let target_files = target_files.clone();
         run_step("copy the blobs", move || {
             // A store that is not mounted would look empty.
-            attempt.ctx.store.reach().map_err(|error| error_chain(&error))?;
+            attempt.ctx.store.check_reachable().map_err(|error| error_chain(&error))?;
 
             let store_copy =
                 StoreCopy { from: attempt.ctx.store.side_files(), to: &target_files, in_use };

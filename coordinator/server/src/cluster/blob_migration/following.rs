@@ -3,7 +3,7 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use runyard_datadir::blob_dir::{parse_location, remember_move};
+use runyard_datadir::blob_dir::{parse_location, record_move};
 use runyard_datadir::shared_blob_dir::connect;
 use runyard_state::entity::BlobMoveStatus;
 use runyard_support::error_chain;
@@ -48,12 +48,12 @@ pub(crate) async fn follow_moves(ctx: ClusterContext) {
 /// Marks the new store as complete, and records it for the next start. Blocks.
 fn adopt_new_store(ctx: &ClusterContext, blob_move: &BlobMoveStatus) -> Result<(), String> {
     let target = parse_location(blob_move.to.as_ref()).map_err(|error| error_chain(&error))?;
-    let setup = ctx.blob_migration.setup(&ctx.group.id, blob_move.number);
+    let setup = ctx.blob_migration.setup(&ctx.identity.id, blob_move.number);
     connect(&target)
         .and_then(|files| setup.check_claimed(&files).and_then(|()| setup.finish(&files)))
         .map_err(|error| error_chain(&error))?;
 
-    remember_move(setup.home, ctx.store.location(), &target, blob_move.number)
+    record_move(setup.data_dir, ctx.store.location(), &target, blob_move.number)
         .map_err(|error| error_chain(&error))?;
     tracing::info!(to = %target, "the blobs have been moved; restarting with the new blob store");
     Ok(())

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
-use crate::cluster::admin::views;
+use crate::cluster::admin::peer_views;
 use crate::cluster::join::join;
 use crate::cluster::testing::{DEADLINE, serve, until};
 use crate::context::ServerContext;
@@ -26,22 +26,23 @@ fn digests(said: &[(u8, &str)]) -> BTreeMap<u64, Digest> {
 
 #[test]
 fn f11_divergence_verdict_requires_majority_of_voters() {
-    let odd = |peers: &[u8]| ConsistencyVerdict::Odd(peers.iter().copied().map(peer).collect());
+    let odd =
+        |peers: &[u8]| ConsistencyVerdict::Diverged(peers.iter().copied().map(peer).collect());
     for (voters, said, verdict) in [
         (3, vec![(1, "a"), (2, "a"), (3, "a")], ConsistencyVerdict::Equal),
         (3, vec![(1, "a")], ConsistencyVerdict::Equal),
         (3, vec![(1, "b"), (2, "a"), (3, "a")], odd(&[1])),
         (3, vec![(1, "a"), (2, "b"), (3, "a")], odd(&[2])),
-        (3, vec![(1, "a"), (2, "b")], ConsistencyVerdict::Open),
-        (3, vec![(1, "a"), (2, "b"), (3, "c")], ConsistencyVerdict::Open),
-        (2, vec![(1, "a"), (2, "b")], ConsistencyVerdict::Open),
+        (3, vec![(1, "a"), (2, "b")], ConsistencyVerdict::NoMajority),
+        (3, vec![(1, "a"), (2, "b"), (3, "c")], ConsistencyVerdict::NoMajority),
+        (2, vec![(1, "a"), (2, "b")], ConsistencyVerdict::NoMajority),
         // Peers 4 and 5 are learners: they are checked, but have no vote.
         (3, vec![(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "b")], odd(&[4, 5])),
-        (3, vec![(1, "a"), (2, "b"), (4, "b"), (5, "b")], ConsistencyVerdict::Open),
+        (3, vec![(1, "a"), (2, "b"), (4, "b"), (5, "b")], ConsistencyVerdict::NoMajority),
         (5, vec![(1, "b"), (2, "b"), (3, "a"), (4, "a"), (5, "a")], odd(&[1, 2])),
     ] {
         let voters: Vec<u64> = (1..=voters).map(peer).collect();
-        assert_eq!(judge(&voters, &digests(&said)), verdict, "{voters:?}: {said:?}");
+        assert_eq!(compare_digests(&voters, &digests(&said)), verdict, "{voters:?}: {said:?}");
     }
 }
 
@@ -89,7 +90,7 @@ async fn three(root: &TempDir) -> Vec<(ServerContext, Option<RunningServer>)> {
     }
     until("three that vote", || {
         let all =
-            peers.iter().all(|(ctx, _)| ctx.replicated.status().members.deciding().len() == 3);
+            peers.iter().all(|(ctx, _)| ctx.replicated.status().members.quorum_voters().len() == 3);
         all.then_some(())
     })
     .await;
@@ -106,7 +107,7 @@ async fn check_one_peer_diverging(is_leader: bool) {
     })
     .await;
     let (ctx, started) = &mut peers[at];
-    let (odd, started) = (ctx.group.peer, started.take().expect("it runs"));
+    let (odd, started) = (ctx.identity.peer, started.take().expect("it runs"));
     ctx.replicated.inject_divergence();
     write(&peers, "one", TokenKind::AgentJoin, Digest::of(b"one")).await;
     let ended = timeout(DEADLINE, started.wait()).await.expect("it stops");
@@ -120,7 +121,7 @@ async fn check_one_peer_diverging(is_leader: bool) {
     write(&peers, "two", TokenKind::AgentJoin, Digest::of(b"two")).await;
     for (ctx, _) in &peers {
         until("the other two to know", || {
-            let views = views(&ctx.cluster_context());
+            let views = peer_views(&ctx.cluster_context());
             let halted = views.iter().filter(|view| view.role == "halted");
             let halted: Vec<_> = halted.map(|view| (&view.id, view.trouble.is_empty())).collect();
             (halted == [(&format!("{odd:016x}"), false)]).then_some(())

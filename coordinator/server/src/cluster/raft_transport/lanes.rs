@@ -49,7 +49,7 @@ impl PeerTransport {
     /// exited, which reveals the failure long before a timeout would.
     pub(super) async fn probe_failed_peer(&self, peer: u64) {
         let Some(address) = self.0.address_book.address(peer) else {
-            return self.unreachable(peer);
+            return self.report_unreachable(peer);
         };
         let connect = async || {
             let result = timeout(CONNECT_TIMEOUT, TcpStream::connect(&address)).await;
@@ -70,12 +70,12 @@ impl PeerTransport {
             self.set_cert_time_error(peer, false);
         }
         if result != Ok(Err(ErrorKind::ConnectionRefused)) {
-            return self.unreachable(peer);
+            return self.report_unreachable(peer);
         }
 
         self.record_peer_exit(peer);
-        if let Some(inlet) = self.inlet() {
-            inlet.gone(PeerId(peer));
+        if let Some(inlet) = self.raft_input() {
+            inlet.report_peer_exited(PeerId(peer));
         }
     }
 
@@ -108,7 +108,7 @@ impl PeerTransport {
         let mut is_outage_logged = false;
         // Connect only when there is a message to send.
         while let Some(first_message) = queue.recv().await {
-            if self.left().is_cancelled() || self.0.rolled_back.is_cancelled() {
+            if self.removed().is_cancelled() || self.0.rolled_back.is_cancelled() {
                 continue;
             }
 
@@ -156,7 +156,7 @@ impl PeerTransport {
             retries = retries.saturating_add(1);
             // Queued messages are stale by now. Drop them and tell Raft, which retransmits.
             if std::iter::from_fn(|| queue.try_recv().ok()).count() > 0 {
-                self.unreachable(peer);
+                self.report_unreachable(peer);
             }
         }
     }
@@ -215,9 +215,9 @@ impl PeerTransport {
                 };
                 // Use only the heartbeat lane: readings that waited in a long queue would be stale.
                 if !is_second {
-                    clock_gossip.add(&mut envelope, status.role == RaftRole::Leader);
+                    clock_gossip.add_readings(&mut envelope, status.role == RaftRole::Leader);
                     let can_lead = self.can_lead(&status.members.voters);
-                    health_gossip.add(&mut envelope, &status, can_lead);
+                    health_gossip.add_health(&mut envelope, &status, can_lead);
                 }
                 if sender.send(envelope).await.is_err() {
                     std::future::pending::<()>().await;
@@ -245,13 +245,13 @@ impl RaftTransport for PeerTransport {
         }
 
         let peer = envelope.to.0;
-        let lane = if envelope.brings_entries { RaftLane::Entries } else { RaftLane::Heartbeats };
+        let lane = if envelope.is_append { RaftLane::Entries } else { RaftLane::Heartbeats };
         let is_dropped = self.queue(peer, lane).try_send(envelope.bytes).is_err();
         if is_dropped {
-            self.unreachable(peer);
+            self.report_unreachable(peer);
         }
-        if envelope.names_snapshot {
-            self.spawn("snapshot-offer", snapshots::watch(self.clone(), peer));
+        if envelope.offers_snapshot {
+            self.spawn("snapshot-offer", snapshots::report_when_stalled(self.clone(), peer));
         }
     }
 

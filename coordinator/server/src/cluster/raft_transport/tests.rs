@@ -13,7 +13,7 @@ use super::*;
 fn transport() -> (PeerTransport, tempfile::TempDir) {
     let dir = tempfile::tempdir().expect("a folder");
     let ca = Ca::create("test", SystemTime::now()).expect("a CA");
-    let own = LocalPeer { group: 7, generation: 1, peer: 1, address: String::new() };
+    let own = LocalPeer { cluster_id: 7, generation: 1, peer: 1, address: String::new() };
     (PeerTransport::new(own, ca.issue_peer(1, SystemTime::now()).expect("issued"), dir.path()), dir)
 }
 
@@ -21,11 +21,13 @@ fn transport() -> (PeerTransport, tempfile::TempDir) {
 async fn f1_peer_is_detected_down_when_port_closes_just_after_its_connections() {
     let (transport, _dir) = transport();
     let port = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    transport.book().note(2, &port.local_addr().expect("its address").to_string());
+    transport
+        .address_book()
+        .record_address(2, &port.local_addr().expect("its address").to_string());
     // The test is single-threaded, so the port closes before any timer fires.
     let ends = async move { drop(port.accept().await) };
     tokio::join!(biased; ends, transport.probe_failed_peer(2));
-    assert!(transport.is_gone(2));
+    assert!(transport.has_exited(2));
 }
 
 #[tokio::test]

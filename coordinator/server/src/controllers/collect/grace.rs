@@ -38,7 +38,7 @@ pub(super) fn grace_period(
             // Only the previous leader knew which chunks an upload in progress relies on.
             let may_be_uploading = |rank| {
                 let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
-                let report = ctx.live.worker(&WorkerKey { attempt, rank });
+                let report = ctx.soft_state.worker_report(&WorkerKey { attempt, rank });
                 report.is_none_or(|report| {
                     ![Phase::Preparing as i32, Phase::Running as i32].contains(&report.phase)
                 })

@@ -59,7 +59,7 @@ pub(super) async fn run(
     let (store, name) = (Arc::clone(&ctx.store), project.clone());
     let (mut collection, mut marked_roots) = run_step(collection, move |collection| {
         let mut first_error = Ok(());
-        let listed = storage_roots::roots(&state, &store, &name, |root: StorageRoot<'_>| {
+        let listed = storage_roots::visit_roots(&state, &store, &name, |root: StorageRoot<'_>| {
             if first_error.is_ok() {
                 first_error = mark(collection, &root);
             }

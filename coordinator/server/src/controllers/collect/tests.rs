@@ -40,7 +40,7 @@ async fn collection_waits_for_finalize_and_spares_what_an_open_guard_has_used() 
     assert_eq!(ctx.store.stored_bytes(&project), 0);
     assert!(ctx.replicated.local_view().state.condemned_packs.is_empty());
     let mut metrics = runyard_telemetry::PrometheusEncoder::default();
-    ctx.counters.families(&mut metrics);
+    ctx.counters.write_families(&mut metrics);
     let metrics = metrics.into_text();
     assert!(metrics.contains(r#"result="succeeded"} 3"#), "{metrics}");
 }
@@ -51,8 +51,8 @@ async fn new_leader_finishes_deletions_and_earlier_term_cannot_condemn() {
     let ctx = server.ctx.controller_context();
     finalize(&server).await;
     let blob = ctx.store.put_blob(&project, "condemned").expect("written");
-    ctx.store.settle(&project).expect("packed");
-    let (path, _) = ctx.store.place(&project, &blob).expect("a pack");
+    ctx.store.flush_journal(&project).expect("packed");
+    let (path, _) = ctx.store.locate_chunk_file(&project, &blob).expect("a pack");
     let name = path.file_stem().and_then(|stem| PackName::parse(stem.to_str()?)).expect("a name");
     let condemn =
         Command::CondemnPacks(PackList { project: project.clone(), packs: vec![name.to_string()] });

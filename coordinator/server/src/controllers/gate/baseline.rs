@@ -159,7 +159,7 @@ impl<'a> Evaluation<'a> {
             for input in &mut inputs {
                 // Ignore mount fingerprints, which may be unknown for one side. The rows show
                 // whether the examples are the same.
-                if let ResolvedSource::Mount { found: fingerprint, .. } = &mut input.source {
+                if let ResolvedSource::Mount { fingerprint, .. } = &mut input.source {
                     *fingerprint = None;
                 }
             }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::stream::{Stream, StreamExt as _};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
-use runyard_support::shortened;
+use runyard_support::truncate_with_ellipsis;
 use runyard_types::{decode, encode};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -111,7 +111,7 @@ fn failure_reason(output: &Output) -> String {
             format!(
                 "the gate process ended unexpectedly ({cause}); retry the run, and report a bug if it \
                  happens again: {}",
-                shortened(stderr.trim(), STDERR_BYTES_MAX)
+                truncate_with_ellipsis(stderr.trim(), STDERR_BYTES_MAX)
             )
         }
     }

@@ -128,7 +128,7 @@ fn earlier_evaluations(state: &State, run: &Run, task: &Task) -> u32 {
     let archive = state.archives.get(&run.project);
     let archived = archive
         .zip(task.stage.as_ref())
-        .map_or(0, |(archive, stage)| archive.judged(&run.name.pipeline, stage));
+        .map_or(0, |(archive, stage)| archive.verdict_count(&run.name.pipeline, stage));
     u32::try_from(in_state).unwrap_or(u32::MAX).saturating_add(archived)
 }
 

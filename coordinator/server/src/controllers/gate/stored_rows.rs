@@ -130,7 +130,7 @@ mod tests {
                 None,
                 "it is here"
             );
-            let past = PipelineArchive { runs: vec![(7, 7)], judged: BTreeMap::new() };
+            let past = PipelineArchive { runs: vec![(7, 7)], verdict_counts: BTreeMap::new() };
             let pipelines = BTreeMap::from([("digits".parse().expect("a name"), past)]);
             let archive = Archive { pipelines, ..Archive::default() };
             env.state.archives.insert_mut(project.clone(), Arc::new(archive));
@@ -198,9 +198,9 @@ mod tests {
             stop.cancel();
             found
         };
-        let follow = read_model_updater::follow(
+        let follow = read_model_updater::keep_updated(
             ctx.history_context(),
-            ctx.group.id_and_generation(),
+            ctx.identity.id_and_generation(),
             stop.clone(),
         );
         let (found, ()) = tokio::join!(found, follow);

@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_leader::preparation::{
-    PreparationReadiness, PreparationWork, StageOutlooks, preparation_readiness, same_fetch,
+    PreparationReadiness, PreparationWork, StageOutlooks, preparation_readiness,
+    task_with_same_fetch,
 };
 use runyard_leader::resolve::ResolveFailure;
 use runyard_pipeline::{Preparation, PreparationStep};
@@ -38,11 +39,11 @@ impl BuiltInResolver {
         preparation: &Preparation,
     ) -> Result<Option<Resolution>, ResolveFailure> {
         let outlooks = self.outlooks.entry((run.project.clone(), run.name.clone()));
-        let outlooks = outlooks.or_insert_with(|| StageOutlooks::of(state, run));
+        let outlooks = outlooks.or_insert_with(|| StageOutlooks::for_run(state, run));
         let PreparationWork { mut inputs, env, key, uses_cache, recorded } =
             match preparation_readiness(state, run, (stage, preparation), outlooks)? {
-                PreparationReadiness::Is(resolution) => return Ok(Some(resolution)),
-                PreparationReadiness::Later => return Ok(None),
+                PreparationReadiness::Resolved(resolution) => return Ok(Some(resolution)),
+                PreparationReadiness::Undecided => return Ok(None),
                 PreparationReadiness::Runs(work) => work,
             };
 
@@ -78,7 +79,7 @@ impl BuiltInResolver {
         }
 
         if restorable.is_none() && step == PreparationStep::Fetch && !is_plan {
-            match same_fetch(state, task, key) {
+            match task_with_same_fetch(state, task, key) {
                 Some(fetch) if fetch.state != TaskState::Succeeded => return Ok(None),
                 Some(fetch) if is_stored(&fetch.result) => {
                     let reason = format!("{} has fetched the same data", fetch.key);

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_leader::content_key;
-use runyard_leader::git_requirements::{are_pinned, commit_in_run, in_snapshot};
+use runyard_leader::git_requirements::{are_pinned, commit_in_run, unpinned_in_snapshot};
 use runyard_leader::resolve::ResolveFailure;
 use runyard_leader::scheduling::demands::demand;
 use runyard_pipeline::git_requirements::{variables, without_credentials};
@@ -78,7 +78,7 @@ impl<'f> GitResolver<'f> {
         (state, run, stage, task): WaitingTask<'_>,
     ) -> Result<GitInputs, ResolveFailure> {
         // Do not read the snapshot again in every pass while an agent is working.
-        if ctx.surveys.awaits_commit(key) {
+        if ctx.fingerprint_lookups.awaits_commit(key) {
             return Ok((Vec::new(), FingerprintStatus::InProgress));
         }
 
@@ -105,7 +105,7 @@ impl<'f> GitResolver<'f> {
             // Secrets go only to a node that could run the stage, and would get them then.
             let lookup_demand =
                 || if has_secrets { demand(state, task) } else { any_node_demand(task) };
-            match ctx.surveys.look(key, &subject, lookup_demand) {
+            match ctx.fingerprint_lookups.get_or_start(key, &subject, lookup_demand) {
                 LookupStatus::Found(lookup) => {
                     self.commits.insert(commit_key, lookup.commit.clone());
                     inputs.push(ResolvedInput::git(requirement, lookup.commit));
@@ -128,9 +128,9 @@ fn requirements(
     stage: &Stage,
 ) -> Result<BTreeSet<String>, ResolveFailure> {
     let Some(root) = run.code_root else { return Ok(BTreeSet::new()) };
-    let files = content_key::listing(&ctx.store, &run.project, root)
+    let files = content_key::list_snapshot_files(&ctx.store, &run.project, root)
         .map_err(|error| (Cause::Error, format!("failed to read the code snapshot: {error}")))?;
-    let requirements = in_snapshot(&ctx.store, &run.project, &files, stage);
+    let requirements = unpinned_in_snapshot(&ctx.store, &run.project, &files, stage);
     let requirements = requirements.map_err(|reason| (Cause::Error, reason))?;
 
     if requirements.len() > REQUIREMENTS_MAX {
@@ -169,7 +169,7 @@ fn referenced_secrets(
 fn any_node_demand(task: &Task) -> Demand {
     let constraints = task.resources.constraints.clone();
     let resources = Resources { cpu: CpuMilli(0), constraints, ..Resources::default() };
-    Demand { lasts_ms: Some(0), ..Demand::new(task.key.clone(), resources) }
+    Demand { max_duration_ms: Some(0), ..Demand::new(task.key.clone(), resources) }
 }
 
 /// Returns the commits with which the task last ran.
@@ -180,7 +180,8 @@ fn previous_commits(
     (_, run, stage, task): WaitingTask<'_>,
 ) -> GitInputs {
     // A file that is not in the store has changed, so the stage runs in any case.
-    let requirements = in_snapshot(&ctx.store, &run.project, files, stage).unwrap_or_default();
+    let requirements =
+        unpinned_in_snapshot(&ctx.store, &run.project, files, stage).unwrap_or_default();
     let previous_inputs = history.get(ctx, &task.key).unwrap_or_default();
 
     let mut inputs = Vec::new();

@@ -59,7 +59,11 @@ pub(super) fn resolve(
         "localhost" => local_image_demand(state, run, task),
         _ => any_node_demand(task),
     };
-    match ctx.surveys.look(&stage, &FingerprintSubject::Image(image.clone()), demand) {
+    match ctx.fingerprint_lookups.get_or_start(
+        &stage,
+        &FingerprintSubject::Image(image.clone()),
+        demand,
+    ) {
         LookupStatus::Found(lookup) => {
             Ok((input(image.at(lookup.digest), lookup.arch), FingerprintStatus::Known))
         }
@@ -119,5 +123,5 @@ fn any_node_demand(task: &Task) -> Demand {
     // A tag may name a different image per architecture, so ask a node with an architecture that
     // the stage allows.
     resources.constraints.clone_from(&task.resources.constraints);
-    Demand { container: true, lasts_ms: Some(0), ..Demand::new(task.key.clone(), resources) }
+    Demand { container: true, max_duration_ms: Some(0), ..Demand::new(task.key.clone(), resources) }
 }

@@ -95,7 +95,7 @@ impl MountPolicy {
                     _ => FingerprintStatus::Assumed(input.from.clone()),
                 };
             }
-            if let ResolvedSource::Mount { found: slot, .. } = &mut input.source {
+            if let ResolvedSource::Mount { fingerprint: slot, .. } = &mut input.source {
                 *slot = Some(fingerprint);
             }
         }
@@ -108,7 +108,7 @@ impl MountPolicy {
 /// in-place dataset versions, as they were when the run verified them.
 pub(super) fn fingerprints(inputs: &[ResolvedInput]) -> Vec<Option<Digest>> {
     let fingerprint_of = |input: &ResolvedInput| match input.source {
-        ResolvedSource::Mount { found, .. } => found,
+        ResolvedSource::Mount { fingerprint: found, .. } => found,
         ResolvedSource::Tree(_) | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => None,
     };
     inputs.iter().map(fingerprint_of).collect()
@@ -147,7 +147,7 @@ fn current_fingerprint(
     let stage = (task.key.project.clone(), run.clone(), stage.clone());
     // The task's inputs are not in the state yet, so pass the mounts explicitly.
     let demand = || Demand { mounts: paths.to_vec(), ..demand(state, task) };
-    match ctx.surveys.look(&stage, mount, demand) {
+    match ctx.fingerprint_lookups.get_or_start(&stage, mount, demand) {
         LookupStatus::Found(lookup) => Ok(lookup.digest),
         LookupStatus::Underway => Err(FingerprintStatus::InProgress),
         LookupStatus::Unknown(reason) => Err(FingerprintStatus::Unknown(format!(
@@ -167,6 +167,6 @@ fn previous_fingerprint(
     let previous_inputs =
         previous_inputs.ok_or_else(|| unknown("it has not run before".to_owned()))?;
     previous_inputs
-        .mounted(input)
+        .mount_fingerprint(input)
         .ok_or_else(|| unknown(format!("`{}` is checked for changes at run time", input.from)))
 }

@@ -64,7 +64,7 @@ impl CacheKeyHistory {
         for ((project, key), (object, _)) in
             self.objects.into_iter().filter(|(_, (_, is_dirty))| *is_dirty)
         {
-            if let Err(error) = ctx.store.ac_put(&project, &key, &pack(&object)) {
+            if let Err(error) = ctx.store.put_action(&project, &key, &pack(&object)) {
                 tracing::debug!(%project, %error, "failed to store cache key inputs");
             }
         }
@@ -73,7 +73,7 @@ impl CacheKeyHistory {
     fn load(&mut self, ctx: &ControllerContext, task: &TaskKey) -> &mut (StoredKeyInputs, bool) {
         let key = (task.project.clone(), store_location(task).0);
         self.objects.entry(key).or_insert_with_key(|(project, key)| {
-            let bytes = ctx.store.ac_get(project, key);
+            let bytes = ctx.store.get_action(project, key);
             let object = bytes.and_then(|bytes| unpack(&bytes));
             (object.unwrap_or_default(), false)
         })
@@ -168,8 +168,8 @@ mod tests {
             let mut kept = StoredKeyInputs::default();
             kept.rebase(&before.to_stored_form());
             kept.set(0, &before.to_stored_form());
-            store.ac_put(&project, &key, &pack(&kept)).expect("it is not too large");
-            let read = unpack(&store.ac_get(&project, &key).expect("it is there"));
+            store.put_action(&project, &key, &pack(&kept)).expect("it is not too large");
+            let read = unpack(&store.get_action(&project, &key).expect("it is there"));
             let read = read.expect("it reads").get(0).expect("the task ran");
             assert_eq!(before.describe_changes_since(&read), Vec::<String>::new());
             let mut now = before.clone();

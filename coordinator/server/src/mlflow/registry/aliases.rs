@@ -43,7 +43,7 @@ async fn move_aliases(
 ) -> Result<bool, MlflowError> {
     let mut commands = Vec::new();
     for &(alias, version) in moves {
-        caller.audit.about(format!("{model}@{alias}"));
+        caller.audit.set_subject(format!("{model}@{alias}"));
         let mut command = SetAlias {
             project: caller.project.clone(),
             model: model.clone(),
@@ -62,7 +62,7 @@ async fn move_aliases(
         }
 
         let command = Command::SetAlias(command);
-        catalog.state.try_out(command.clone()).map_err(|error| with_remedy(refused(&error)))?;
+        catalog.state.dry_run(command.clone()).map_err(|error| with_remedy(refused(&error)))?;
         commands.push(command);
     }
 

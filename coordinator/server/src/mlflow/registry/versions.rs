@@ -66,7 +66,7 @@ pub(super) async fn create(
     let new_version = NewVersion { project, root, in_place: None, check_only: false, key: None };
     let added = new_version.add(&ctx, command).await?;
     let (number, _) = added.ok_or_else(|| MlflowError::internal("no version was added"))?;
-    caller.audit.about(format!("{id}@{number}"));
+    caller.audit.set_subject(format!("{id}@{number}"));
 
     let document = details::version_document(&id, number);
     details::update(&tracking, &document, |old| Ok(old.or(Some(new_details)))).await?;
@@ -110,7 +110,7 @@ async fn change(
     check_stage(&catalog.state, caller, Role::Submitter)?;
     let model = catalog.model(fields.text("name")?)?;
     let stored = model.requested_version(fields)?.stored;
-    caller.audit.about(format!("{}@{}", model.id, stored.number));
+    caller.audit.set_subject(format!("{}@{}", model.id, stored.number));
 
     notes.tags.retain(|key, value| value.is_some() || stored.tags.contains_key(key));
     let command = Command::UpdateModelVersion(UpdateModelVersion {

@@ -16,8 +16,8 @@ const GET: &str = "/api/2.0/mlflow/experiments/get?experiment_id=0";
 #[test]
 fn a21_mlflow_policies_map_one_to_one_to_handlers() {
     let handled: Vec<&str> =
-        crate::mlflow::handlers().map(|route| route.policy.rule.call).collect();
-    let rows: BTreeSet<&str> = MLFLOW_CALLS.iter().map(|policy| policy.rule.call).collect();
+        crate::mlflow::handlers().map(|route| route.policy.rule.path).collect();
+    let rows: BTreeSet<&str> = MLFLOW_CALLS.iter().map(|policy| policy.rule.path).collect();
     assert_eq!((handled.len(), rows.len()), (MLFLOW_CALLS.len(), MLFLOW_CALLS.len()));
     assert_eq!(BTreeSet::from_iter(handled), rows);
 }
@@ -31,7 +31,7 @@ async fn a21_each_mlflow_call_requires_its_role_in_the_project_of_the_path() {
         tokens.push((role, world.user(role.as_str(), role, "vision").await));
     }
     for policy in MLFLOW_CALLS {
-        let (call, method) = (policy.rule.call, policy.method());
+        let (call, method) = (policy.rule.path, policy.method());
         let bare = policy.path().replace(['{', '*', '}'], "");
         let path = format!("/mlflow/vision{bare}");
         assert_eq!(world.http(method, &path, &[], Body::empty()).await.status, 401, "{call}");

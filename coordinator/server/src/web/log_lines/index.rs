@@ -55,7 +55,7 @@ impl<'a> LogIndex<'a> {
         });
         let live = live.into_iter().map(|segment| {
             (
-                LogExtent { bytes: segment.end() - segment.from(), newlines: segment.lines() },
+                LogExtent { bytes: segment.end() - segment.start(), newlines: segment.lines() },
                 SegmentData::Live(segment),
             )
         });

@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::index::corrupt_segment;
 use crate::agents::context::LogReaderContext;
-use crate::agents::logs::reader::{LogPlan, follow};
+use crate::agents::logs::reader::{LogReadPlan, follow};
 
 /// Maximum number of cached tails. The least recently used is evicted.
 const TAILS_MAX: usize = 32;
@@ -63,7 +63,7 @@ impl LiveTails {
 
         if tail.fetched_at.is_none_or(|at| at.elapsed() >= FRESH_FOR) {
             let is_current = tail.fetch(ctx, key).await?;
-            tail.note = match ctx.live.session(&worker.node) {
+            tail.note = match ctx.soft_state.session(&worker.node) {
                 None => {
                     format!("node {} is not connected; newer output may be missing", worker.node)
                 }
@@ -99,7 +99,7 @@ impl LiveTail {
         let mut bytes = self.bytes + SEGMENT_OVERHEAD_BYTES;
 
         let (sender, mut receiver) = mpsc::channel(16);
-        let plan = LogPlan { worker: key.clone(), from, since_ms: 0, follow: false };
+        let plan = LogReadPlan { worker: key.clone(), from, since_ms: 0, follow: false };
         let produce = async move { follow(ctx, &plan, &sender).await };
         let consume = async {
             while bytes < TAIL_BYTES_MAX

@@ -15,7 +15,8 @@ use super::*;
 fn table_job(path: &str, text: String) -> (PreviewJob, Vec<Chunk>) {
     let mut chunks = cut_bytes(text.into());
     let parts: Vec<_> = chunks.iter().map(Chunk::reference).collect();
-    let ContentRef { size, depth, id } = ContentRef::of(&parts, &mut chunks).expect("it fits");
+    let ContentRef { size, depth, id } =
+        ContentRef::from_parts(&parts, &mut chunks).expect("it fits");
     (PreviewJob::Table(TableJob { path: path.to_owned(), size, depth, id }), chunks)
 }
 

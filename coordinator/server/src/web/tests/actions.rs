@@ -9,7 +9,7 @@ use serde_json::json;
 use super::browser::TestBrowser;
 use super::*;
 use crate::api::fleet::FleetService;
-use crate::rpc_policy::{CALLS, gives_back};
+use crate::rpc_policy::{RPCS, is_exempt_from_memory_limit};
 use crate::web::rpc::ALLOWED;
 
 /// The methods that change something, with a role that is too low and the lowest that is enough.
@@ -29,12 +29,16 @@ async fn bridge_serves_only_the_listed_methods() {
     for name in ALLOWED {
         assert!(JsonMethod::find(&format!("/runyard.v1.{name}")).is_some(), "{name}");
         assert!(page.contains(&format!("`{name}`")), "the docs lack {name}");
-        let rule = CALLS.iter().find(|rule| rule.name() == *name).expect("a rule");
+        let rule = RPCS.iter().find(|rule| rule.name() == *name).expect("a rule");
         assert_eq!(rule.is_audited, ACTIONS.iter().any(|action| action.0 == *name), "{name}");
-        assert_eq!(gives_back(&format!("/api/v1/rpc/{name}")), rule.gives_back, "{name}");
+        assert_eq!(
+            is_exempt_from_memory_limit(&format!("/api/v1/rpc/{name}")),
+            rule.is_exempt_from_memory_limit,
+            "{name}"
+        );
     }
     let browser = TestBrowser::new(TestServer::new().await);
-    let others = CALLS.iter().map(|rule| rule.name()).filter(|name| !ALLOWED.contains(name));
+    let others = RPCS.iter().map(|rule| rule.name()).filter(|name| !ALLOWED.contains(name));
     for name in others.chain(["runs/get", "Runs/Get/", "Runs/Get/..%2FDelete", "Runs/Get%3Fx"]) {
         let answer = browser.rpc(name, &browser.server.token, &json!({})).await;
         assert_eq!(answer.status, 403, "{name}: {}", answer.text);

@@ -80,7 +80,7 @@ impl TestBrowser {
         // Records are written in order, so once this marker appears all earlier ones have too.
         let (log, marker) = (&self.server.ctx.audit, ulid::Ulid::generate().to_string());
         let (call, result) = ("mark".to_owned(), "ok".to_owned());
-        log.note(AuditRecord { call, result, subject: marker.clone(), ..AuditRecord::default() });
+        log.record(AuditRecord { call, result, subject: marker.clone(), ..AuditRecord::default() });
         let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
         loop {
             let mut found = Vec::new();

@@ -58,16 +58,16 @@ impl State {
         &'a self,
         deployment: &'a Deployment,
     ) -> impl Iterator<Item = &'a RunOrigin> {
-        let serving = deployment.standing().filter(|serving| {
+        let serving = deployment.serving_or_displaced().filter(|serving| {
             let release = self.release_of(&deployment.project, serving);
             let has_stopped = serving.is_staging()
                 && release.is_some_and(|release| {
                     release.has_stopped_short() || !release.rollbacks.is_empty()
                 });
-            deployment.leaving != Some(serving.number) && !has_stopped
+            deployment.rolling_back_from != Some(serving.number) && !has_stopped
         });
 
-        let revisions = serving.into_iter().chain(deployment.rolling());
+        let revisions = serving.into_iter().chain(deployment.rolling_revision());
         revisions.filter_map(|revision| revision.release.as_ref()?.origin.as_deref())
     }
 

@@ -81,7 +81,7 @@ impl State {
     fn alarm_response(&self, deployment: &Deployment, revision: &Revision) -> (OnAlarm, String) {
         let keeps_serving = |suffix: &str| (OnAlarm::Notify, format!("it keeps serving{suffix}"));
         let number = revision.number;
-        if deployment.leaving == Some(number) {
+        if deployment.rolling_back_from == Some(number) {
             return keeps_serving(" until its rollback is complete");
         }
 
@@ -92,9 +92,13 @@ impl State {
                 keeps_serving(", because it is already the last good revision")
             }
             OnAlarm::Rollback => {
-                let retired = self.earlier(deployment, number, None).map(|earlier| earlier.number);
+                let retired = self
+                    .retired_rollback_target(deployment, number, None)
+                    .map(|earlier| earlier.number);
                 match deployment.successor(number).or(retired) {
-                    target @ Some(_) if target == retired && deployment.rolling().is_some() => {
+                    target @ Some(_)
+                        if target == retired && deployment.rolling_revision().is_some() =>
+                    {
                         let action =
                             "it serves until the rollout in progress is promoted or rolled back";
                         (OnAlarm::Rollback, action.to_owned())

@@ -155,7 +155,9 @@ impl State {
     fn describe_unfollowed_move(&self, run: &Run, change: AliasChange<'_>) -> Option<String> {
         let alias = change.reference();
         let deployment = self.deployments_in(change.project).find(|deployment| {
-            deployment.standing().is_some_and(|serving| serving.spec.reference() == alias)
+            deployment
+                .serving_or_displaced()
+                .is_some_and(|serving| serving.spec.reference() == alias)
                 && run.deploy_stages().all(|(_, deploy)| deploy.name != deployment.name)
         })?;
         Some(format!(

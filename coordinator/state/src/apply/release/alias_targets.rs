@@ -57,7 +57,7 @@ impl State {
         let is_move = is_explicit || from != to;
 
         let at = self.clock.wall;
-        let keeps_moves = self.keeps_moves();
+        let keeps_moves = self.keeps_alias_history();
         let keeps_targets = self.has_release_policy();
         let Some(entity) = self.models.get_mut(&(project.clone(), model.clone())) else { return };
         let aliases = &mut Arc::make_mut(entity).aliases;
@@ -66,7 +66,7 @@ impl State {
             if is_move {
                 let by_hand = is_explicit && target.by_hand;
                 let alias_move = AliasMove { version: target.version, at, by: by.clone(), by_hand };
-                alias.make(alias_move, ctx.index, keeps_moves);
+                alias.record_move(alias_move, ctx.index, keeps_moves);
             }
             alias.recorded_targets = keeps_targets.then_some(targets);
         } else {
@@ -200,7 +200,7 @@ impl State {
         let key = (&run.project, &deploy.model.name, alias);
         let mut targets = self.targets_of(key);
         let settled = targets.settled.as_mut()?;
-        let serving = self.deployment(&run.project, &deploy.name)?.standing()?;
+        let serving = self.deployment(&run.project, &deploy.name)?.serving_or_displaced()?;
         if settled.by_hand
             || settled.version != run.moved_alias_to(&deploy.model)?
             || serving.spec.reference() != deploy.model
@@ -300,9 +300,11 @@ impl State {
         }
 
         let siblings = self.deployments.values().filter(|sibling| {
-            sibling.project == *project && sibling.name != *deployment && sibling.leaving.is_none()
+            sibling.project == *project
+                && sibling.name != *deployment
+                && sibling.rolling_back_from.is_none()
         });
-        (siblings.filter_map(|sibling| sibling.standing()))
+        (siblings.filter_map(|sibling| sibling.serving_or_displaced()))
             .filter(|serving| {
                 !serving.is_staging() && serving.spec.reference() == bad.spec.reference()
             })

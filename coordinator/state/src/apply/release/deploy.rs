@@ -106,7 +106,8 @@ impl State {
         spec: &RevisionSpec,
     ) -> Result<(), String> {
         let is_worker = |spec: &RevisionSpec| spec.protocol == Protocol::None;
-        let serving = self.deployment(project, name).and_then(|deployment| deployment.standing());
+        let serving =
+            self.deployment(project, name).and_then(|deployment| deployment.serving_or_displaced());
         if serving.is_some_and(|serving| is_worker(&serving.spec) != is_worker(spec)) {
             return Err(format!(
                 "{name} cannot change to or from `protocol: none` while it runs; use another name, \
@@ -198,13 +199,13 @@ impl State {
                 requested.code_root = serving.spec.code_root;
             }
             if deployment.is_restart(serving)
-                && deployment.current().iter().any(|revision| revision.spec == requested)
+                && deployment.current_revisions().iter().any(|revision| revision.spec == requested)
             {
                 requested = requested.for_restart();
             }
         }
 
-        let is_unchanged = deployment.leaving.is_none() && serving.spec == requested;
+        let is_unchanged = deployment.rolling_back_from.is_none() && serving.spec == requested;
         let mut replicas = self.replicas(project, name, serving.number);
         let is_idle = serving.wanted_replicas() == 0;
         (is_unchanged && (is_idle || replicas.any(|task| is_running(task))))
@@ -238,9 +239,9 @@ impl State {
         }
 
         let entity = self.deployment_mut(project, name)?;
-        entity.removed = entity.newest();
+        entity.removed = entity.newest_revision_number();
         entity.set_serving(None);
-        entity.leaving = None;
+        entity.rolling_back_from = None;
         entity.approval = None;
         entity.follow_request = None;
 

@@ -30,13 +30,13 @@ impl State {
         let target =
             alias.targets().settled.filter(|target| target.by_hand && !alias.is_pending())?;
 
-        let was_tried = deployment.current().iter().any(|revision| {
+        let was_tried = deployment.current_revisions().iter().any(|revision| {
             (&revision.spec.model, revision.spec.model_version) == (model, target.version)
                 && (revision.state.is_rolling()
                     || matches!(revision.state, RevisionState::Failed | RevisionState::RolledBack)
                         && revision.created_at >= target.at)
         });
-        let mut current = deployment.rolling().into_iter().chain([serving]);
+        let mut current = deployment.rolling_revision().into_iter().chain([serving]);
         let is_overtaken = self.has_release_policy()
             && current.any(|revision| revision.task.is_some() && revision.created_at > target.at);
         let is_served = target.version == serving.spec.model_version
@@ -67,7 +67,7 @@ impl State {
             Some(format!(
                 "{}@{version} is waiting for approval by the {} role: `runyard deploy promote {} \
                  --model-version {version} --reason TEXT`",
-                deployment.standing()?.spec.model,
+                deployment.serving_or_displaced()?.spec.model,
                 role.as_str(),
                 deployment.name
             ))
@@ -94,7 +94,7 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let stale = || CommandError::precondition(format!("{name} has no such move to follow"));
         let deployment = self.deployment(project, name).cloned().ok_or_else(stale)?;
-        let serving = deployment.standing().filter(|serving| {
+        let serving = deployment.serving_or_displaced().filter(|serving| {
             (serving.spec.code_root, &serving.spec.command, &serving.spec.env)
                 == (spec.code_root, &spec.command, &spec.env)
         });
@@ -191,7 +191,11 @@ impl State {
         }
 
         let release = self.move_to_follow(deployment).and_then(|target| {
-            Some((project.clone(), deployment.standing()?.spec.model.clone(), target.release?))
+            Some((
+                project.clone(),
+                deployment.serving_or_displaced()?.spec.model.clone(),
+                target.release?,
+            ))
         });
         self.add_approver(release, principal);
         self.deployment_mut(project, name)?.follow_request =

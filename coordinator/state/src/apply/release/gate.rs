@@ -202,7 +202,13 @@ impl State {
 
         let stage = run.stage_of(key)?;
         let candidate = self.model_version_of(&promotion.from, promotion.root);
-        Some(self.put_forward(run, &promoted_alias(stage)?, Some(stage), &candidate, sources))
+        Some(self.open_or_update_release(
+            run,
+            &promoted_alias(stage)?,
+            Some(stage),
+            &candidate,
+            sources,
+        ))
     }
 
     /// Returns what the release policy wants a person to approve. For a model that its checks
@@ -276,7 +282,7 @@ impl State {
         }
 
         let outcome = Outcome::Ended { cause: command.cause, reason: command.reason.clone() };
-        self.transition_task(ctx, key, TaskState::of(&outcome), &command.reason);
+        self.transition_task(ctx, key, TaskState::from_outcome(&outcome), &command.reason);
         Ok(CommandReply::Done)
     }
 

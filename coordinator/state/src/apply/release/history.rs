@@ -108,7 +108,7 @@ impl State {
     }
 
     /// Opens or updates the run's release of `version`, whose number is 0 if it has none yet.
-    pub(super) fn put_forward(
+    pub(super) fn open_or_update_release(
         &mut self,
         run: &Run,
         model: &ModelRef,

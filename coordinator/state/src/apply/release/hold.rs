@@ -72,7 +72,7 @@ impl RollbackHold {
         format!(
             "{model}@{version} (deployment {deployment}, revision {revision}) was rolled back at {} \
              {cause}; this release {comparison}",
-            rollback.time()
+            rollback.format_time()
         )
     }
 }

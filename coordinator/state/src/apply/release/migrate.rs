@@ -135,8 +135,10 @@ impl State {
 
     /// Marks the rolled-back releases, and holds those after which no run has deployed.
     fn migrate_rollbacks(&mut self, deployment: &Deployment) {
-        for bad in deployment.current() {
-            if bad.state != RevisionState::RolledBack && deployment.leaving != Some(bad.number) {
+        for bad in deployment.current_revisions() {
+            if bad.state != RevisionState::RolledBack
+                && deployment.rolling_back_from != Some(bad.number)
+            {
                 continue;
             }
 
@@ -153,7 +155,7 @@ impl State {
                 ModelRollback::new(key.0, key.1, at, format!("({})", bad.reason))
             });
 
-            let has_successor = deployment.current().iter().any(|later| {
+            let has_successor = deployment.current_revisions().iter().any(|later| {
                 later.number > bad.number
                     && !deployment.is_restart(later)
                     && (later.state.has_served() || later.state.is_rolling())
@@ -242,7 +244,7 @@ impl State {
             }));
 
         self.task_mut(&key).ok()?.gate.as_mut()?.objections = objections;
-        self.put_forward(run, &promoted_alias(stage)?, Some(stage), &candidate, None);
+        self.open_or_update_release(run, &promoted_alias(stage)?, Some(stage), &candidate, None);
         Some(())
     }
 
@@ -255,7 +257,7 @@ impl State {
     ) -> Option<()> {
         let (key, _) = release.alias_key().zip(release.gate.as_ref())?;
         let (_, production) = run.release_stages(&release.model, None).pop()?;
-        let serving = self.deployment(&run.project, &production.name)?.standing()?;
+        let serving = self.deployment(&run.project, &production.name)?.serving_or_displaced()?;
         let mut targets = self.targets_of(key);
         let release_target = targets
             .settled

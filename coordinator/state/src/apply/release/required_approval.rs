@@ -60,7 +60,7 @@ impl State {
         for (stage, deploy) in run.deploy_stages() {
             let is_new = self.deployment(&run.project, &deploy.name).is_some_and(|deployment| {
                 let mut deployers = deployment
-                    .current()
+                    .current_revisions()
                     .iter()
                     .rev()
                     .filter_map(|revision| revision.task.as_ref()?.run());

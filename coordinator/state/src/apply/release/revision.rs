@@ -16,7 +16,7 @@ impl Deployment {
     /// The only function that changes which revision serves.
     pub(super) fn set_serving(&mut self, revision: Option<u32>) {
         self.serving = revision;
-        self.made_room = None;
+        self.stopped_for_capacity = None;
     }
 }
 
@@ -70,7 +70,7 @@ impl State {
 
                 let entity = self.deployment_mut(project, name)?;
                 entity.set_serving(None);
-                entity.made_room = Some(previous);
+                entity.stopped_for_capacity = Some(previous);
             }
             (_, state) => {
                 return Err(CommandError::precondition(format!(
@@ -103,7 +103,7 @@ impl State {
 
         // The revision being rolled back may have been stopped to free capacity, so it can differ
         // from `previous`.
-        let leaving = entity.leaving.take();
+        let leaving = entity.rolling_back_from.take();
         if let Some(bad) = leaving {
             self.abort_revision(ctx, project, name, bad, RevisionState::RolledBack, "rolled back")?;
         }
@@ -134,7 +134,7 @@ impl State {
             project,
             deployment: name,
             revision: number,
-            what: outcome,
+            outcome,
             requests,
             errors,
         } = command;
@@ -214,12 +214,13 @@ impl State {
     ) -> Result<(), CommandError> {
         let (project, name) = deployment_key;
         let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(()) };
-        let (Some(serving), Some(ended)) = (deployment.standing(), deployment.revision(number))
+        let (Some(serving), Some(ended)) =
+            (deployment.serving_or_displaced(), deployment.revision(number))
         else {
             return Ok(());
         };
 
-        let is_leaving = deployment.leaving == Some(serving.number);
+        let is_leaving = deployment.rolling_back_from == Some(serving.number);
         let next = if is_leaving {
             self.replacement_rollback_target(&deployment, serving, ended)
         } else {
@@ -227,7 +228,7 @@ impl State {
         };
 
         let by = format!("{occasion} of {name} revision {number}");
-        if let Some(baseline) = self.baseline(&deployment, serving, ended) {
+        if let Some(baseline) = self.baseline_revision(&deployment, serving, ended) {
             self.move_alias_back(ctx, deployment_key, ended, baseline, &by);
         }
 
@@ -235,9 +236,9 @@ impl State {
         let details = RollbackDetails { by: &by, reason: &reason, affected_requests: 0 };
         match next {
             Some(warm) if is_leaving && warm.state == RevisionState::Warm => {
-                self.go_back(ctx, deployment_key, serving.number, warm.number, details)
+                self.roll_back_to_running(ctx, deployment_key, serving.number, warm.number, details)
             }
-            _ if deployment.made_room.is_some() => self.recreate_revision_as_serving(
+            _ if deployment.stopped_for_capacity.is_some() => self.recreate_revision_as_serving(
                 ctx,
                 deployment_key,
                 serving,
@@ -273,11 +274,11 @@ impl State {
         let entity = self.deployment_mut(project, name)?;
         entity.set_serving(Some(number));
 
-        let was_leaving = entity.leaving.take().is_some();
+        let was_leaving = entity.rolling_back_from.take().is_some();
         let is_same = next.number == stopped.number;
         if was_leaving && is_same {
             // There is no better revision, so carry the rolled-back status over to the new number.
-            entity.leaving = Some(number);
+            entity.rolling_back_from = Some(number);
             entity.latch = entity.latch.max(number);
         }
 
@@ -341,7 +342,9 @@ impl State {
             }
             // Do not name a revision that is itself being rolled back, because it may be replaced
             // at once.
-            (RevisionState::Failed, Some(serving)) if deployment.leaving != Some(serving) => {
+            (RevisionState::Failed, Some(serving))
+                if deployment.rolling_back_from != Some(serving) =>
+            {
                 self.wording().deploy_failed(number, serving)
             }
             _ => return reason.to_owned(),

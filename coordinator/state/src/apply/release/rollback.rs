@@ -29,7 +29,7 @@ impl State {
         let Rollback { project, deployment: name, to, principal, reason } = command;
         let reply = self.all_or_nothing(ctx, |state, ctx| {
             if to.is_none() {
-                state.skip_alike_revisions(ctx, (project, name), principal, reason);
+                state.skip_revisions_with_same_sources(ctx, (project, name), principal, reason);
             }
             state.roll_back_deployment(ctx, command)
         })?;
@@ -50,7 +50,7 @@ impl State {
             .deployment(project, name)
             .ok_or_else(|| CommandError::not_found("deployment", name))?
             .clone();
-        let from = match deployment.rolling() {
+        let from = match deployment.rolling_revision() {
             Some(rolling) => rolling.number,
             None => deployment.serving.ok_or_else(|| {
                 CommandError::precondition(format!(
@@ -59,22 +59,23 @@ impl State {
             })?,
         };
 
-        let is_rollback_target =
-            deployment.rolling().is_some_and(|rolling| is_rollback_target(&deployment, rolling));
-        if is_rollback_target || deployment.made_room.is_some() {
+        let is_rollback_target = deployment
+            .rolling_revision()
+            .is_some_and(|rolling| is_rollback_target(&deployment, rolling));
+        if is_rollback_target || deployment.stopped_for_capacity.is_some() {
             // Treat this like a failed start: the revision that was to be replaced keeps serving or
             // is recreated.
-            let serving = deployment.standing().map(|serving| serving.number);
+            let serving = deployment.serving_or_displaced().map(|serving| serving.number);
             if to.is_some() && *to != serving {
                 return Err(no_rollback_target_error(name, serving, *to));
             }
 
-            if let Some(leaving) = deployment.leaving
+            if let Some(leaving) = deployment.rolling_back_from
                 && (is_rollback_target || to.is_some())
             {
                 // Undoing a rollback also clears the rolled-back status of the revision that it was
                 // leaving.
-                self.deployment_mut(project, name)?.leaving = None;
+                self.deployment_mut(project, name)?.rolling_back_from = None;
                 self.set_model_version_status(project, name, leaving, VersionStatus::Served);
                 if let Some(leaving) = deployment.revision(leaving) {
                     self.set_served_since_rollback((project, name), leaving.spec.model_root, true);
@@ -87,7 +88,7 @@ impl State {
                 self.record_model_rollback(
                     (project, name),
                     bad,
-                    deployment.standing(),
+                    deployment.serving_or_displaced(),
                     principal,
                     reason,
                 );
@@ -110,9 +111,10 @@ impl State {
         let Some(target) = to.or(successor).filter(|target| is_running(*target)) else {
             // The target is not running and must be recreated. That is not allowed during a
             // rollout: a canary can only roll back to a running revision.
-            let (Some(earlier), None) =
-                (self.earlier(&deployment, from, *to), deployment.rolling())
-            else {
+            let (Some(earlier), None) = (
+                self.retired_rollback_target(&deployment, from, *to),
+                deployment.rolling_revision(),
+            ) else {
                 return Err(no_rollback_target_error(name, successor, *to));
             };
             let bad = deployment.revision(from).unwrap_or(earlier);
@@ -122,18 +124,18 @@ impl State {
 
         if to.is_some() {
             // An explicitly named revision is used even if it was rolled back before.
-            self.deployment_mut(project, name)?.leaving = None;
+            self.deployment_mut(project, name)?.rolling_back_from = None;
         }
 
         // If the target is older than the revision that serves beside the canary, roll that one
         // back too. Do it first, because the canary may have the same model as the target.
         if let Some(serving) = successor
-            && deployment.rolling().is_some()
+            && deployment.rolling_revision().is_some()
             && target != serving
         {
-            self.go_back(ctx, deployment_key, serving, target, details)?;
+            self.roll_back_to_running(ctx, deployment_key, serving, target, details)?;
         }
-        self.go_back(ctx, deployment_key, from, target, details)?;
+        self.roll_back_to_running(ctx, deployment_key, from, target, details)?;
         Ok(CommandReply::Revision(from))
     }
 
@@ -157,16 +159,16 @@ impl State {
             .deployment(project, name)
             .is_some_and(|deployment| deployment.successor(from).is_none())
         {
-            self.skip_alike_revisions(ctx, deployment_key, by, reason);
+            self.skip_revisions_with_same_sources(ctx, deployment_key, by, reason);
         }
 
         let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(()) };
         let Some(bad) = deployment.revision(from) else { return Ok(()) };
         if let Some(to) = deployment.successor(from) {
-            return self.go_back(ctx, deployment_key, from, to, details);
+            return self.roll_back_to_running(ctx, deployment_key, from, to, details);
         }
-        if let Some(earlier) = self.earlier(&deployment, from, None) {
-            if deployment.rolling().is_none() {
+        if let Some(earlier) = self.retired_rollback_target(&deployment, from, None) {
+            if deployment.rolling_revision().is_none() {
                 return self.recreate_earlier_revision(ctx, deployment_key, bad, earlier, details);
             }
             self.mark_model_rolled_back(ctx, deployment_key, bad, earlier);
@@ -176,7 +178,7 @@ impl State {
         self.record_model_rollback(deployment_key, bad, None, by, reason);
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
-        entity.leaving = Some(from);
+        entity.rolling_back_from = Some(from);
         let status = self.wording().rollback_without_target(by, reason);
         self.set_revision_state(ctx, project, name, from, bad.state, &status);
         Ok(())
@@ -207,7 +209,7 @@ impl State {
         )?;
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
-        entity.leaving = Some(from);
+        entity.rolling_back_from = Some(from);
 
         let plan = self.wording().rollback_restarts(earlier.number, number, from);
         let reason = if reason.is_empty() { plan } else { format!("{reason} ({plan})") };
@@ -225,7 +227,7 @@ impl State {
 
     /// Takes revision `from` out of service permanently and shifts its traffic to `to`. If `to` is
     /// being rolled back as well, looks for another revision to take over.
-    pub(super) fn go_back(
+    pub(super) fn roll_back_to_running(
         &mut self,
         ctx: &mut ApplyContext,
         deployment_key: DeploymentKey<'_>,
@@ -245,14 +247,14 @@ impl State {
         };
         let bad = find_revision(from)?;
         let good = find_revision(to)?;
-        let is_target_leaving = deployment.leaving == Some(to);
+        let is_target_leaving = deployment.rolling_back_from == Some(to);
 
         self.record_model_rollback(deployment_key, bad, Some(good), by, reason);
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         entity.set_serving(Some(to));
         if !is_target_leaving {
-            entity.leaving = None;
+            entity.rolling_back_from = None;
         }
 
         self.emit(
@@ -272,7 +274,7 @@ impl State {
             self.set_revision_state(ctx, project, name, to, RevisionState::Serving, &status);
         }
 
-        match self.baseline(&deployment, good, bad) {
+        match self.baseline_revision(&deployment, good, bad) {
             Some(baseline) => self.mark_model_rolled_back(ctx, deployment_key, bad, baseline),
             // Every revision that has served was rolled back. Leave the alias, which could only
             // move to another bad version.

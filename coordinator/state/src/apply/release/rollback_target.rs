@@ -31,13 +31,13 @@ impl State {
     /// Normally this is `serving`. If that is being rolled back, it is its replacement, or else
     /// the newest good revision, or else `serving` if its model is not marked as bad. Returns
     /// `None` if all were rolled back.
-    pub(super) fn baseline<'a>(
+    pub(super) fn baseline_revision<'a>(
         &self,
         deployment: &'a Deployment,
         serving: &'a Revision,
         ended: &Revision,
     ) -> Option<&'a Revision> {
-        if deployment.leaving != Some(serving.number) {
+        if deployment.rolling_back_from != Some(serving.number) {
             return Some(serving);
         }
 
@@ -52,7 +52,7 @@ impl State {
 
     /// Returns the retired revision before `from` to recreate: `requested` if given, otherwise the
     /// newest proven one.
-    pub(super) fn earlier<'a>(
+    pub(super) fn retired_rollback_target<'a>(
         &self,
         deployment: &'a Deployment,
         from: u32,
@@ -108,7 +108,7 @@ impl State {
 
 /// Returns the revisions before `from` that have served and been stopped, newest first.
 fn retired_revisions_before(deployment: &Deployment, from: u32) -> impl Iterator<Item = &Revision> {
-    let newest_first = deployment.current().iter().rev();
+    let newest_first = deployment.current_revisions().iter().rev();
     newest_first
         .filter(move |earlier| earlier.number < from && earlier.state == RevisionState::Retired)
 }
@@ -116,7 +116,7 @@ fn retired_revisions_before(deployment: &Deployment, from: u32) -> impl Iterator
 /// Returns whether the newest revision with the same spec as `revision` reached serving.
 fn newest_same_spec_served(deployment: &Deployment, revision: &Revision) -> bool {
     let spec = revision.spec.for_restart();
-    let mut newest_first = deployment.current().iter().rev();
+    let mut newest_first = deployment.current_revisions().iter().rev();
     newest_first
         .find(|candidate| candidate.spec.for_restart() == spec)
         .is_some_and(|last| last.state.has_served())
@@ -125,8 +125,11 @@ fn newest_same_spec_served(deployment: &Deployment, revision: &Revision) -> bool
 /// Returns whether `revision` is a rollback target: an earlier revision recreated to replace the
 /// one being rolled back.
 pub(super) fn is_rollback_target(deployment: &Deployment, revision: &Revision) -> bool {
-    let (Some(leaving), None) = (deployment.leaving, &revision.task) else { return false };
-    let mut earlier = deployment.current().iter().filter(|earlier| earlier.number < leaving);
+    let (Some(leaving), None) = (deployment.rolling_back_from, &revision.task) else {
+        return false;
+    };
+    let mut earlier =
+        deployment.current_revisions().iter().filter(|earlier| earlier.number < leaving);
     earlier.any(|earlier| {
         earlier.state == RevisionState::Retired && earlier.spec.for_restart() == revision.spec
     })

@@ -63,7 +63,7 @@ impl State {
              {} {cause}",
             spec.model,
             spec.model_version,
-            rollback.time()
+            rollback.format_time()
         ))
     }
 
@@ -244,7 +244,7 @@ impl State {
             for revision in &deployment.revisions {
                 let root = revision.spec.model_root;
                 let number = revision.number;
-                let is_leaving = deployment.leaving == Some(number);
+                let is_leaving = deployment.rolling_back_from == Some(number);
                 // A rollout that had stopped the serving revision ends as failed when a user rolls
                 // it back.
                 let was_rolled_back = is_leaving

@@ -16,8 +16,10 @@ impl State {
         let missing = || CommandError::not_found("running revision", format!("{number} of {name}"));
         let deployment: &Deployment =
             &self.deployment(&project, &name).ok_or_else(missing)?.clone();
-        let revision =
-            deployment.live().find(|revision| revision.number == number).ok_or_else(missing)?;
+        let revision = deployment
+            .live_revisions()
+            .find(|revision| revision.number == number)
+            .ok_or_else(missing)?;
 
         match update {
             RevisionUpdate::FinishStep { step } => {
@@ -114,7 +116,7 @@ impl State {
         let deployment: &Deployment =
             &deployment.ok_or_else(|| CommandError::not_found("deployment", name))?.clone();
 
-        let waiting = if deployment.rolling().is_none() {
+        let waiting = if deployment.rolling_revision().is_none() {
             self.awaited_follow_request(deployment)
         } else {
             None
@@ -206,8 +208,9 @@ fn check_control<'a>(
 ) -> Result<&'a Revision, String> {
     let name = &deployment.name;
     let hint = format!("see `runyard deploy get {name}`");
-    let revision =
-        deployment.rolling().ok_or_else(|| format!("{name} has no rollout in progress; {hint}"))?;
+    let revision = deployment
+        .rolling_revision()
+        .ok_or_else(|| format!("{name} has no rollout in progress; {hint}"))?;
     let Revision { number, progress, .. } = revision;
     if command.expected.is_some_and(|expected| expected != (*number, progress.step)) {
         return Err(format!("the rollout of {name} has moved on meanwhile; {hint}"));

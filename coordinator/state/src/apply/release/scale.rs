@@ -138,7 +138,7 @@ fn new_replica(key: TaskKey, spec: &RevisionSpec) -> Task {
         reason: String::new(),
         gate: None,
         revision: None,
-        earlier: None,
+        archived_attempts: None,
         sweep_role: None,
     }
 }

@@ -8,7 +8,7 @@ use crate::state::{ApplyContext, State};
 impl State {
     /// Rolls back the revisions just before the serving one that have its sources, so that the
     /// rollback that follows lands on the last release that differs. Does nothing without one.
-    pub(super) fn skip_alike_revisions(
+    pub(super) fn skip_revisions_with_same_sources(
         &mut self,
         ctx: &mut ApplyContext,
         (project, name): DeploymentKey<'_>,
@@ -16,10 +16,13 @@ impl State {
         reason: &str,
     ) {
         let Some(deployment) = self.deployment(project, name).cloned() else { return };
-        let (Some(bad), None) = (deployment.standing(), deployment.rolling()) else { return };
+        let (Some(bad), None) = (deployment.serving_or_displaced(), deployment.rolling_revision())
+        else {
+            return;
+        };
         let Some((bad_model, bad_server)) = self.revision_sources(&deployment, bad) else { return };
 
-        let earlier: Vec<&Revision> = (deployment.current().iter().rev())
+        let earlier: Vec<&Revision> = (deployment.current_revisions().iter().rev())
             .filter(|revision| revision.number < bad.number && revision.state.has_served())
             .collect();
         let differs = |revision: &&Revision| {
@@ -69,7 +72,7 @@ impl State {
         cause: &str,
     ) {
         let project = &deployment.project;
-        let skipped: Vec<&Revision> = (deployment.current().iter())
+        let skipped: Vec<&Revision> = (deployment.current_revisions().iter())
             .filter(|revision| {
                 (good.number..bad.number).contains(&revision.number) && revision.state.has_served()
             })

@@ -153,7 +153,8 @@ impl State {
 
         // The smoke tests may have passed against the old revision.
         for (_, Deploy { name, .. }, revision) in self.staged_revisions(run, stage) {
-            let leaving = self.deployment(&run.project, name).and_then(|staging| staging.leaving);
+            let leaving =
+                self.deployment(&run.project, name).and_then(|staging| staging.rolling_back_from);
             if revision.state == RevisionState::RolledBack || leaving == Some(revision.number) {
                 return Err(format!(
                     "this run's revision {} of {name} was rolled back, so nothing was deployed; see \
@@ -249,7 +250,8 @@ impl State {
             let tested_until =
                 tasks.filter(|task| !task.cached).filter_map(|task| task.ended_at).max()?;
 
-            let mut revisions = self.deployment(&run.project, &deploy.name)?.current().iter();
+            let mut revisions =
+                self.deployment(&run.project, &deploy.name)?.current_revisions().iter();
             let next = revisions.find(|next| {
                 next.number > revision.number
                     && next.created_at < tested_until

@@ -58,7 +58,7 @@ impl State {
 
         let version = model.version.clone();
         let gate = model.gate.and_then(|gate| run.pipeline.stage(gate.name.as_str()));
-        let key = self.put_forward(&run, &deploy.model, gate, &version, sources.clone());
+        let key = self.open_or_update_release(&run, &deploy.model, gate, &version, sources.clone());
         if let Some(approver) = run.approvals.get(&stage.name).and_then(StageApproval::approver) {
             self.add_approver(Some(key.clone()), approver);
         }
@@ -77,8 +77,9 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let StageRelease { run, stage, deploy, task, ref spec, .. } = release;
         let deployment_key @ (project, name) = (&run.project, &deploy.name);
-        let is_rolling =
-            self.deployment(project, name).is_some_and(|deployment| deployment.rolling().is_some());
+        let is_rolling = self
+            .deployment(project, name)
+            .is_some_and(|deployment| deployment.rolling_revision().is_some());
         let unchanged =
             self.identical_serving_revision(deployment_key, spec, release.revision_record().code);
         let cause =

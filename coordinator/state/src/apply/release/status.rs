@@ -39,7 +39,7 @@ impl State {
 
         let is_serving = revisions.iter().any(|(deployment, revision)| {
             revision.state == RevisionState::Serving
-                && deployment.leaving.is_none()
+                && deployment.rolling_back_from.is_none()
                 && (scope.is_some() || !revision.is_staging())
         });
         let mut rollbacks = release.rollbacks.iter();

@@ -51,7 +51,7 @@ impl State {
         deployment: &'a Deployment,
         run: Option<&Run>,
     ) -> Option<&'a Revision> {
-        deployment.rolling().filter(|rolling| {
+        deployment.rolling_revision().filter(|rolling| {
             let owner = rolling.task.as_ref().and_then(|task| task.run());
             !self.has_release_policy()
                 || !rolling.waits_for_person()
@@ -122,7 +122,7 @@ impl State {
     }
 
     /// Returns whether the run has its model, rather than waiting for permission to train one.
-    fn has_put_forward(&self, run: &Run) -> bool {
+    fn has_release_candidate(&self, run: &Run) -> bool {
         let mut open = self.open_releases();
         open.any(|release| release.belongs_to(run))
             || run.pipeline.stages.iter().all(|stage| {
@@ -154,15 +154,15 @@ impl State {
         if let Some(newer) = queued.find(takes_over) {
             return Some(newer.name.to_string());
         }
-        if !self.has_put_forward(run) {
+        if !self.has_release_candidate(run) {
             return None;
         }
 
         // An older run that a person submitted later waits for an approval instead.
         let is_overtaken_by = |holder: &_| self.rule_on_age(run, "", Some(holder)).is_err();
         let mut rivals = releasing.iter().filter(takes_over);
-        if let Some(newer) =
-            rivals.find(|rival| self.has_put_forward(rival) && is_overtaken_by(&rival.origin()))
+        if let Some(newer) = rivals
+            .find(|rival| self.has_release_candidate(rival) && is_overtaken_by(&rival.origin()))
         {
             return Some(newer.name.to_string());
         }
@@ -196,7 +196,7 @@ impl State {
             let deployment = self.deployment(project, &deploy.name).cloned();
             let owner = deployment
                 .as_ref()
-                .and_then(|deployment| deployment.rolling()?.task.as_ref()?.run());
+                .and_then(|deployment| deployment.rolling_revision()?.task.as_ref()?.run());
             if let Some(deployment) = &deployment
                 && owner == Some(&run.name)
             {
@@ -220,7 +220,7 @@ impl State {
         newer: &str,
     ) -> Result<bool, CommandError> {
         let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(false) };
-        let Some(rolling) = deployment.rolling() else { return Ok(false) };
+        let Some(rolling) = deployment.rolling_revision() else { return Ok(false) };
 
         let run = rolling.task.as_ref().map(|task| self.run_of(task).cloned()).transpose()?;
         match run {
@@ -238,7 +238,7 @@ impl State {
         deployment: &Deployment,
         newer: &str,
     ) {
-        let Some(rolling) = deployment.rolling() else { return };
+        let Some(rolling) = deployment.rolling_revision() else { return };
         let Deployment { project, name, .. } = deployment;
         let number = rolling.number;
 
@@ -248,7 +248,7 @@ impl State {
         {
             let cause = format!("by {newer}, which found it paused by {user}");
             let rollback = ModelRollback::new(name.clone(), number, self.clock.wall, cause);
-            self.add_hold(deployment, rolling, deployment.standing(), rollback);
+            self.add_hold(deployment, rolling, deployment.serving_or_displaced(), rollback);
         }
 
         let reason = format!("superseded by {newer}");
@@ -269,14 +269,14 @@ impl State {
             .alias
             .as_ref()
             .and_then(|alias| self.alias(project, &rolling.spec.model, alias));
-        if let (None, Some(serving)) = (&rolling.task, deployment.standing())
+        if let (None, Some(serving)) = (&rolling.task, deployment.serving_or_displaced())
             && alias.is_some_and(|alias| alias.is_pending())
-            && deployment.leaving.is_none()
+            && deployment.rolling_back_from.is_none()
         {
             self.move_alias_back(ctx, (project, name), rolling, serving, &reason);
         }
 
-        if deployment.leaving.is_some() {
+        if deployment.rolling_back_from.is_some() {
             // Cannot fail: the deployment exists.
             let _ = self.recover_from_failed_revision(
                 ctx,

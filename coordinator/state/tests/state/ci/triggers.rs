@@ -80,7 +80,8 @@ fn superseded_release_cannot_be_retried() {
     }
     let in_place = retry("one-1", None);
     let again = Some(in_place.run.clone());
-    let archived = SubmitRun { again, policy: push("main", "c1"), ..env.submission(ONE) };
+    let archived =
+        SubmitRun { resubmits: again, policy: push("main", "c1"), ..env.submission(ONE) };
     for command in [Command::RetryRun(in_place), Command::SubmitRun(Box::new(archived))] {
         let refused = env.refused(command);
         assert!(refused.contains("one-2 has started for a newer commit"), "{refused}");

@@ -61,7 +61,7 @@ fn command(env: &mut TestEnv, (kind, a, b): Draw) -> Option<Command> {
         _ if b.is_multiple_of(4) => change(RepositoryChange::Remove),
         _ if b.is_multiple_of(2) => change(RepositoryChange::Add(settings())),
         _ => {
-            let declaration = TriggerDeclaration::of(&env.submission(&file).pipeline)?;
+            let declaration = TriggerDeclaration::from_pipeline(&env.submission(&file).pipeline)?;
             let files = [("runyard.yaml".to_owned(), declaration)].into();
             Command::SetRepositoryTriggers(SetRepositoryTriggers {
                 repository: repository(),

@@ -125,7 +125,8 @@ fn repository_takes_over_the_trigger_of_its_pipeline() {
     let (mut env, text) = (connected(), step("clean", "raw", "tidy"));
     env.ok(add("raw", "a"));
     declare(&mut env, &text);
-    let declaration = TriggerDeclaration::of(&env.submission(&text).pipeline).expect("a trigger");
+    let declaration =
+        TriggerDeclaration::from_pipeline(&env.submission(&text).pipeline).expect("a trigger");
     let files = [("runyard.yaml".to_owned(), declaration)].into();
     env.ok(Command::SetRepositoryTriggers(SetRepositoryTriggers {
         repository: repository(),
@@ -145,7 +146,7 @@ fn renamed_pipeline_is_not_started_by_what_its_new_name_has_made() {
     let mut env = connected();
     let set = |env: &mut TestEnv, name| {
         let pipeline = env.submission(&step(name, "tidy", "other")).pipeline;
-        let declaration = TriggerDeclaration::of(&pipeline).expect("a trigger");
+        let declaration = TriggerDeclaration::from_pipeline(&pipeline).expect("a trigger");
         let files = [("runyard.yaml".to_owned(), declaration)].into();
         env.ok(Command::SetRepositoryTriggers(SetRepositoryTriggers {
             repository: repository(),

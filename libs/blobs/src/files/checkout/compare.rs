@@ -155,7 +155,7 @@ impl FileComparer<'_> {
 /// Returns how many chunks and bytes of `file` its copy in `dir` starts with. `None` if that is not
 /// a readable regular file with the same executable bit.
 pub(super) fn verified_prefix(dir: &RootDir, file: &TreeFile) -> Option<(usize, u64)> {
-    let mut local_file = dir.read(&file.path).ok()?;
+    let mut local_file = dir.open_file(&file.path).ok()?;
     let metadata = local_file.metadata().ok()?;
     if !metadata.is_file() || (metadata.permissions().mode() & 0o100 != 0) != file.executable {
         return None;

@@ -46,7 +46,7 @@ fn check_out(
     let checkout = Checkout::plan(tree(files), dest, &|_| true, options)?;
     let (pending, mut downloaded) = (checkout.prepare()?, String::new());
     let staging = RootDir::open(&checkout.staging_path())?;
-    for (file, present) in pending.whole.iter().map(|file| (*file, 0)).chain(pending.partial) {
+    for (file, present) in pending.unstaged.iter().map(|file| (*file, 0)).chain(pending.partial) {
         let mut out = match present {
             0 => staging.create_file(&file.path, false)?,
             _ => staging.append(&file.path)?,
@@ -79,7 +79,7 @@ fn only_differing_files_are_written_and_nothing_is_destroyed_without_permission(
     assert_eq!(check_out(&second, &dest, &allow(true, false)).expect("allowed"), "2x4");
 
     let checkout = Checkout::plan(tree(&second), &dest, &|it| it != "empty", &allow(false, false));
-    assert_eq!(checkout.as_ref().expect("plans").extra(), [Path::new("old/c")]);
+    assert_eq!(checkout.as_ref().expect("plans").extra_files(), [Path::new("old/c")]);
     assert!(matches!(check_out(&second, &dest, &allow(true, true)), Err(FileError::Locked(_))));
     drop(checkout);
     assert_eq!(check_out(&second, &dest, &allow(false, true)).expect("deletes"), "");
@@ -127,7 +127,7 @@ fn links_in_the_destination_are_replaced_and_never_followed() {
         let linked = Tree { links, ..tree(&[("d", "3")]) };
         let checkout =
             Checkout::plan(linked, dir.path(), &|_| true, &allow(false, false)).expect("plans");
-        assert!(checkout.prepare().expect("prepares").whole.is_empty());
+        assert!(checkout.prepare().expect("prepares").unstaged.is_empty());
         checkout.commit().expect("commits");
         assert_eq!(fs_err::read_link(dir.path().join("l")).expect("a link"), Path::new("d"));
     }

@@ -280,7 +280,7 @@ impl StoreBackend for BucketBackend {
         // The file was never synced, so a failing disk may have changed it unnoticed.
         verify_pack(&data, id).map_err(|damage| StoreError::BadPack {
             pack: id,
-            why: format!("{damage}; the upload was discarded"),
+            reason: format!("{damage}; the upload was discarded"),
             source: None,
         })?;
 

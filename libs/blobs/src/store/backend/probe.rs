@@ -57,6 +57,6 @@ impl BucketBackend {
 
     fn require(&self, condition: bool, reason: &'static str) -> Result<(), StoreError> {
         let location = self.location().to_string();
-        if condition { Ok(()) } else { Err(StoreError::Unsuitable { location, why: reason }) }
+        if condition { Ok(()) } else { Err(StoreError::Unsuitable { location, reason }) }
     }
 }

@@ -27,7 +27,7 @@ pub struct PackAudit {
 pub struct PackProblem {
     /// The pack's physical name.
     pub pack: String,
-    pub why: String,
+    pub reason: String,
     /// The chunks that can no longer be read from this pack, and that no other pack serves.
     pub chunks: Vec<Digest>,
 }
@@ -40,7 +40,7 @@ impl BlobStore {
     pub fn verify_packs(&self, project: &ProjectName) -> Result<PackAudit, StoreError> {
         let mut audit = PackAudit::default();
         let Some(project) = self.existing_project(project) else { return Ok(audit) };
-        self.reach()?;
+        self.check_reachable()?;
 
         let mut packs: BTreeSet<PackName> = read_index(&project).packs().collect();
         let listed: BTreeSet<_> = project.list_pack_files()?.iter().map(|file| file.name).collect();
@@ -69,7 +69,7 @@ impl BlobStore {
             if let Some(reason) = reason {
                 let chunks = forgotten_chunks(&project, pack, &intact)?;
                 faulty.insert(ChunkFile::Pack(pack), (audit.problems.len(), intact));
-                audit.problems.push(PackProblem { pack: pack.to_string(), why: reason, chunks });
+                audit.problems.push(PackProblem { pack: pack.to_string(), reason, chunks });
             }
         }
 

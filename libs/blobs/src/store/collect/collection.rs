@@ -123,7 +123,7 @@ impl BlobStore {
                 self.use_unique_pack_names()?;
             }
             // On a full disk these may fail, and deleting packs is then all the more useful.
-            let cleanups = [project.sweep_leftovers(&writer), project.settle(&writer)];
+            let cleanups = [project.sweep_leftovers(&writer), project.flush_journals(&writer)];
             for error in cleanups.iter().filter_map(|result| result.as_ref().err()) {
                 let error = error as &dyn std::error::Error;
                 tracing::warn!(error, "failed to clean up uploads and journals before collection");

@@ -37,7 +37,9 @@ impl SharedBackend {
 
     pub(super) fn open(&self, peer: usize) -> Arc<BlobStore> {
         Arc::new(match self {
-            Self::Folder(dir) => BlobStore::share(dir.path(), peer as u64 + 1).expect("a store"),
+            Self::Folder(dir) => {
+                BlobStore::open_shared(dir.path(), peer as u64 + 1).expect("a store")
+            }
             Self::Bucket(bucket) => bucket.open(peer as u64 + 1),
         })
     }

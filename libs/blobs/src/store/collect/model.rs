@@ -134,7 +134,7 @@ impl Model {
             68..70 => self.crash(peer)?,
             70..74 if peer != self.leader.peer => {
                 self.stores[peer].resign(self.leader.term);
-                self.stores[peer].look().map_err(debug_text)?;
+                self.stores[peer].index_new_packs().map_err(debug_text)?;
             }
             74..77 => self
                 .store()

@@ -21,7 +21,7 @@ const DAY: GracePeriod = GracePeriod { duration: Duration::from_secs(86_400), ..
 
 /// Flips a byte of the copy of a chunk that the store serves.
 fn corrupt(store: &BlobStore, id: &Digest) {
-    let (path, entry) = store.place(&project(), id).expect("it is in a file");
+    let (path, entry) = store.locate_chunk_file(&project(), id).expect("it is in a file");
     let mut bytes = fs_err::read(&path).expect("read");
     bytes[entry.offset as usize] ^= 1;
     fs_err::write(&path, bytes).expect("written");
@@ -57,7 +57,7 @@ fn grace_period_spares_recent_uploads_also_after_a_restart() {
     let store = backend.leader(2);
     assert_eq!(collect(&store, &[], DAY).packs_deleted, 0);
 
-    let (path, _) = store.place(&project(), &tree.root).expect("a pack");
+    let (path, _) = store.locate_chunk_file(&project(), &tree.root).expect("a pack");
     let long_ago = std::time::SystemTime::now() - 2 * DAY.duration;
     fs_err::File::open(path).expect("opened").file().set_modified(long_ago).expect("set");
     tree.upload(&store, true);
@@ -85,10 +85,10 @@ fn former_follower_spares_what_an_upload_may_have_used_before_the_takeover() {
     let (backend, tree) = (SharedBackend::folder(), TestTree::of(&[1]));
     let (leader, store) = (backend.leader(1), backend.open(1));
     tree.upload(&leader, true);
-    let (path, _) = leader.place(&project(), &tree.root).expect("a pack");
+    let (path, _) = leader.locate_chunk_file(&project(), &tree.root).expect("a pack");
     let file = fs_err::File::open(path).expect("opened");
     file.file().set_modified(std::time::UNIX_EPOCH).expect("set");
-    store.look().expect("scanned");
+    store.index_new_packs().expect("scanned");
     // Leaves the scan outside the grace period.
     std::thread::sleep(Duration::from_millis(20));
     let placed = Instant::now();
@@ -105,7 +105,7 @@ fn many_small_packs_become_one_and_a_follower_finds_the_chunks_again() {
         let (store, follower) = (backend.leader(1), backend.open(1));
         let trees: Vec<TestTree> = (0..10).map(|seed| TestTree::of(&[seed])).collect();
         trees.iter().for_each(|tree| tree.upload(&store, true));
-        follower.look().expect("scanned");
+        follower.index_new_packs().expect("scanned");
         let report = collect(&store, &trees.iter().collect::<Vec<_>>(), DAY);
         assert_eq!((report.packs_deleted, report.packs_written), (10, 1));
         assert!(trees.iter().all(|tree| tree.is_readable(&follower)));
@@ -154,7 +154,7 @@ fn live_chunk_that_a_read_found_corrupt_keeps_its_pack_until_it_is_repaired() {
     let backend = SharedBackend::folder();
     let (store, tree) = (backend.leader(1), TestTree::of(&[1]));
     tree.upload(&store, true);
-    let (path, _) = store.place(&project(), &tree.root).expect("a pack");
+    let (path, _) = store.locate_chunk_file(&project(), &tree.root).expect("a pack");
     let intact = fs_err::read(&path).expect("read");
     corrupt(&store, &tree.chunks[0].id);
     assert!(!tree.is_readable(&store));
@@ -177,7 +177,7 @@ fn upload_repairs_what_an_audit_found_lost() {
         tree.upload(&store, true);
         upload_pack(&store, &tree.chunks[1..2]);
         if is_missing {
-            let (path, _) = store.place(&project(), &single).expect("a pack");
+            let (path, _) = store.locate_chunk_file(&project(), &single).expect("a pack");
             fs_err::remove_file(path).expect("removed");
         } else {
             corrupt(&store, &single);

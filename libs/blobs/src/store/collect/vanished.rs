@@ -80,7 +80,7 @@ impl BlobStore {
     ) -> Result<(), StoreError> {
         let Some(project) = self.existing_project(project) else { return Ok(()) };
         // A file that is absent from an unmounted directory has not been deleted.
-        self.reach()?;
+        self.check_reachable()?;
 
         let delete = |packs: &[PackName]| {
             packs.iter().try_for_each(|pack| {

@@ -30,8 +30,10 @@ pub enum RootShape {
 pub enum WalkError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("cannot decode chunk {chunk}: {why}; if a newer version of runyard wrote it, upgrade")]
-    Format { chunk: Digest, why: String },
+    #[error(
+        "cannot decode chunk {chunk}: {reason}; if a newer version of runyard wrote it, upgrade"
+    )]
+    Format { chunk: Digest, reason: String },
 }
 
 /// How a chunk is interpreted. The same bytes can be both a file's content and a node.
@@ -209,5 +211,5 @@ fn reference_of(entry: &DirEntry) -> Option<ChunkReference> {
 }
 
 fn undecodable<E: ToString>(chunk: Digest) -> impl FnOnce(E) -> WalkError {
-    move |reason| WalkError::Format { chunk, why: reason.to_string() }
+    move |reason| WalkError::Format { chunk, reason: reason.to_string() }
 }

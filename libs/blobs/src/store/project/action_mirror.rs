@@ -79,7 +79,7 @@ impl ProjectStore {
         }
 
         *uploaded = remote;
-        self.actions.lock().unwrap_or_else(PoisonError::into_inner).forget();
+        self.actions.lock().unwrap_or_else(PoisonError::into_inner).unload_index();
         *mirror.fetched_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         Ok(())
     }

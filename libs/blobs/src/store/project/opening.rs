@@ -29,20 +29,20 @@ struct LeftoverJournal {
 
 impl ProjectStore {
     /// Reads the indexes of packs added since the last scan, using `threads` threads.
-    pub(in crate::store) fn look(&self, threads: usize) -> Result<(), StoreError> {
+    pub(in crate::store) fn scan_as_reader(&self, threads: usize) -> Result<(), StoreError> {
         self.scan(ScanRole::Reader, threads)?;
         self.follow_actions()
     }
 
     /// Indexes the project's current contents, including the journals of `writer`, without
     /// modifying any files.
-    pub(in crate::store) fn view(
+    pub(in crate::store) fn index_read_only(
         &self,
         writer: Option<FenceOwner>,
         threads: usize,
     ) -> Result<(), StoreError> {
         if self.files.is_bucket() {
-            return self.look(threads);
+            return self.scan_as_reader(threads);
         }
 
         let writer_dir =
@@ -60,14 +60,14 @@ impl ProjectStore {
             }
         }
 
-        self.look(threads)
+        self.scan_as_reader(threads)
     }
 
     /// Starts writing under `claim`: recovers all acknowledged writes and cleans up after the
     /// earlier writers in `earlier_dirs`.
     ///
     /// Fails before moving anything if a file is temporarily unreadable or has a newer format.
-    pub(in crate::store) fn begin(
+    pub(in crate::store) fn begin_writing(
         &self,
         claim: &Arc<WriteClaim>,
         earlier_dirs: &[PathBuf],
@@ -117,7 +117,7 @@ impl ProjectStore {
 
         self.fetch_actions()?;
         let mut actions = self.actions.lock().unwrap_or_else(PoisonError::into_inner);
-        actions.forget();
+        actions.unload_index();
         if self.action_mirror.is_some() {
             actions.mirror_in_term(claim.term());
         }

@@ -91,7 +91,7 @@ impl ProjectStore {
     pub(in crate::store) fn read_pack(&self, pack: PackName) -> Result<Option<Bytes>, StoreError> {
         let data = self.files.backend.get(&self.pack_file(pack))?;
         if data.is_none() {
-            self.reach()?;
+            self.check_reachable()?;
         }
         Ok(data)
     }

@@ -59,7 +59,7 @@ impl ProjectStore {
                 }
                 // Since the lookup, the journal may have been converted to a pack, or the pack
                 // compacted or replaced.
-                _ => self.reach().and_then(|()| refresh())?,
+                _ => self.check_reachable().and_then(|()| refresh())?,
             }
         };
 
@@ -67,7 +67,7 @@ impl ProjectStore {
         // temporarily unreadable.
         let intact_copy = self.find_intact_copy(id, file)?;
         // The store may have become unreachable in the meantime.
-        self.reach()?;
+        self.check_reachable()?;
 
         let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
         index.forget(id, file);
@@ -78,7 +78,7 @@ impl ProjectStore {
 
     /// Fails if the packs are unreachable, for example because their directory is not mounted. They
     /// then appear to be missing but are not lost.
-    pub(in crate::store) fn reach(&self) -> Result<(), StoreError> {
+    pub(in crate::store) fn check_reachable(&self) -> Result<(), StoreError> {
         self.files.backend.check_reachable(&self.packs_dir)
     }
 

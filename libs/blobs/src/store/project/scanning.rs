@@ -45,7 +45,7 @@ impl ProjectStore {
         let has_vanished = index.packs().any(|pack| listed.binary_search(&pack).is_err());
         drop(index);
         if has_vanished {
-            self.reach()?;
+            self.check_reachable()?;
             self.drop_vanished_packs(&listed)?;
         }
 
@@ -79,7 +79,7 @@ impl ProjectStore {
             error => error,
         })?;
         if indexes.iter().any(Result::is_err) {
-            self.reach()?;
+            self.check_reachable()?;
         }
 
         let mut all_exist = true;

@@ -129,7 +129,10 @@ impl ProjectWriter {
 
     /// Returns the file for a pack's partial upload, creating it if necessary. Also cleans up
     /// abandoned uploads.
-    pub(in crate::store) fn part_file(&self, pack: PackId) -> Result<PathBuf, StoreError> {
+    pub(in crate::store) fn partial_upload_file(
+        &self,
+        pack: PackId,
+    ) -> Result<PathBuf, StoreError> {
         let path = partial_upload_path(&self.uploads_dir, pack);
         self.sweep_partial_uploads();
         let created = File::options().create(true).append(true).open(&path);
@@ -246,7 +249,10 @@ impl ProjectStore {
     }
 
     /// Converts the writer's journals to packs.
-    pub(in crate::store) fn settle(&self, writer: &ProjectWriter) -> Result<(), StoreError> {
+    pub(in crate::store) fn flush_journals(
+        &self,
+        writer: &ProjectWriter,
+    ) -> Result<(), StoreError> {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
         slot.unconverted.retain(|number| self.convert_journal(writer, *number).is_err());
 

@@ -140,24 +140,24 @@ fn stage_cache_survives_a_failover_and_never_waits_for_the_bucket() {
     let bucket = TestBucket::new();
     let key = |n: u8| Digest::of(&[n]);
     let one = leader(&bucket, 1);
-    one.ac_put(&project(), &key(1), b"old").expect("stored");
+    one.put_action(&project(), &key(1), b"old").expect("stored");
     bucket.on_request(|_| BucketFault::Refuse);
-    one.ac_put(&project(), &key(2), b"two").expect("needs no request");
-    assert_eq!(one.ac_get(&project(), &key(2)), Some(b"two".to_vec()));
+    one.put_action(&project(), &key(2), b"two").expect("needs no request");
+    assert_eq!(one.get_action(&project(), &key(2)), Some(b"two".to_vec()));
     one.flush_actions().expect_err("the bucket is down");
     heal(&bucket);
     one.flush_actions().expect("uploaded");
 
     let two = leader(&bucket, 2);
-    two.ac_put(&project(), &key(1), b"new").expect("stored");
+    two.put_action(&project(), &key(1), b"new").expect("stored");
     two.flush_actions().expect("uploaded");
-    one.ac_put(&project(), &key(1), b"stale").expect("it does not know yet");
+    one.put_action(&project(), &key(1), b"stale").expect("it does not know yet");
     assert!(matches!(one.flush_actions(), Err(StoreError::Fenced { term: 2, .. })));
     one.resign(1);
-    one.ac_entries(&project()).expect_err("only the writer has them all");
+    one.list_actions(&project()).expect_err("only the writer has them all");
 
     one.take_over(3).expect("takes over");
-    let mut entries = one.ac_entries(&project()).expect("listed");
+    let mut entries = one.list_actions(&project()).expect("listed");
     entries.sort_by(|one, other| one.1.cmp(&other.1));
     assert_eq!(entries, [(key(1), b"new".to_vec()), (key(2), b"two".to_vec())]);
 }

@@ -218,7 +218,7 @@ fn file_overwritten_every_second_is_saved_but_not_its_interrupted_version() {
     assert_eq!(stage.top(), ["model.pt"]);
     stage.write("model.pt").is_open = true;
     stage.wait(200_000);
-    assert!(stage.incomplete.as_ref().is_some_and(|save| save.why.contains("still open")));
+    assert!(stage.incomplete.as_ref().is_some_and(|save| save.reason.contains("still open")));
     stage.kill();
     assert_eq!(stage.snapshots.len(), 9);
 }

@@ -41,7 +41,7 @@ fn single_worker_log_passes_through_unchanged() {
 
 #[test]
 fn whole_line_mode_buffers_partial_log_lines() {
-    let mut lines = lines().whole(true);
+    let mut lines = lines().whole_lines(true);
     // Unbuffered Python writes the text and its newline separately.
     assert_eq!(lines.push(&record("d-1/a.1:0", b"epoch 1")), b"");
     assert_eq!(lines.push(&record("d-1/a.1:0", b"\n")), b"epoch 1\n");
@@ -79,7 +79,7 @@ fn run_of(stages: &[(&str, &[&str])]) -> v1::Run {
 #[test]
 fn log_prefix_format_is_stable_from_first_line() {
     let mut several = lines();
-    several.expect(&run_of(&[("a", &["a"]), ("train", &["train[0]", "train[11]"])]), None);
+    several.fit_prefixes_to(&run_of(&[("a", &["a"]), ("train", &["train[0]", "train[11]"])]), None);
     let records = [
         record("d-1/a.1:0", b"first\n"),
         record("d-1/train[0].1:0", b"x\n"),
@@ -92,15 +92,15 @@ fn log_prefix_format_is_stable_from_first_line() {
     );
     // A single task needs no prefix, unless a later stage will add more tasks.
     let mut one = lines();
-    one.expect(&run_of(&[("a", &["a"])]), None);
+    one.fit_prefixes_to(&run_of(&[("a", &["a"])]), None);
     assert_eq!(all(one, &records[..1]), "first\n");
     let mut later = lines();
-    later.expect(&run_of(&[("a", &["a"]), ("b", &[])]), None);
+    later.fit_prefixes_to(&run_of(&[("a", &["a"]), ("b", &[])]), None);
     assert_eq!(all(later, &records[..1]), "a │ first\n");
     let mut chosen = lines();
-    chosen.expect(
+    chosen.fit_prefixes_to(
         &run_of(&[("a", &["a"]), ("b", &[])]),
-        Some(&RunTarget { run: "d-1".into(), rest: "a".into() }),
+        Some(&RunTarget { run: "d-1".into(), subpath: "a".into() }),
     );
     assert_eq!(all(chosen, &records[..1]), "first\n");
 }

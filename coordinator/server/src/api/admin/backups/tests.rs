@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use runyard_backup::{BackupError, RestoreCa, inspect, recover, restore, verify};
+use runyard_backup::{BackupError, RestoreCa, inspect, prepare_recovery, restore, verify};
 use runyard_consensus::{ClusterId, OsDisk, PeerId, RaftConfig, salvage};
 use runyard_datadir::error::InitError;
 use runyard_datadir::{directory, init};
@@ -44,7 +44,7 @@ async fn save_to(stage: &TestServer, path: &Path) {
 
 fn sealing_key(stage: &TestServer) -> String {
     let state = Arc::clone(&stage.ctx.replicated.local_view().state);
-    stage.ctx.group.encryption_key_for_state(&state).expect("it has it").expose()
+    stage.ctx.identity.encryption_key_for_state(&state).expect("it has it").expose()
 }
 
 fn key_file(stage: &TestServer, path: PathBuf) -> PathBuf {
@@ -72,8 +72,8 @@ async fn a44_restore_requires_cluster_key_and_is_all_or_nothing() {
     save_to(&stage, &file).await;
     let key = key_file(&stage, at("key"));
     let bytes = fs_err::read(&file).expect("read");
-    let authorities = stage.ctx.group.authorities();
-    let secret = authorities.shown.key_der();
+    let authorities = stage.ctx.identity.authorities();
+    let secret = authorities.current.key_der();
     let (hidden, sealing) = (hex::encode(secret), sealing_key(&stage));
     for plain in [secret, hidden.as_bytes(), sealing.as_bytes()] {
         assert!(!bytes.windows(plain.len()).any(|part| part == plain), "a key is in the file");
@@ -92,40 +92,40 @@ async fn a44_restore_requires_cluster_key_and_is_all_or_nothing() {
     let other = TestServer::new().await;
     let wrong = key_file(&other, at("wrong"));
     let dir = at("server");
-    let refused = restore(&file, &dir, RestoreCa::Sealed(&wrong)).expect_err("another key");
-    assert!(matches!(refused, BackupError::OtherKey { .. }), "{refused}");
+    let refused = restore(&file, &dir, RestoreCa::Original(&wrong)).expect_err("another key");
+    assert!(matches!(refused, BackupError::WrongKey { .. }), "{refused}");
     assert!(!dir.exists(), "nothing is half done");
 
     let before = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let before = before.expect("a clock").as_micros() as u64;
-    let restored = restore(&file, &dir, RestoreCa::Sealed(&key)).expect("restored");
+    let restored = restore(&file, &dir, RestoreCa::Original(&key)).expect("restored");
     assert!(restored.generation >= before);
     assert_eq!(
-        restored.made.pin,
-        stage.ctx.group.authorities().shown.pin().to_string(),
+        restored.init.pin,
+        stage.ctx.identity.authorities().current.pin().to_string(),
         "who trusted it does"
     );
     let (state, generation) = state_in(&dir);
     assert_eq!(generation, restored.generation);
     assert!(state.tokens.keys().eq(view.state.tokens.keys()) && !state.tokens.is_empty());
-    let again = restore(&file, &dir, RestoreCa::Sealed(&key)).expect_err("it has a group");
+    let again = restore(&file, &dir, RestoreCa::Original(&key)).expect_err("it has a group");
     assert!(matches!(again, BackupError::Init(InitError::Exists { .. })), "{again}");
-    let alone = recover(&dir).expect_err("it has no others");
-    assert!(matches!(alone, BackupError::Alone { .. }), "{alone}");
+    let alone = prepare_recovery(&dir).expect_err("it has no others");
+    assert!(matches!(alone, BackupError::SoleMember { .. }), "{alone}");
     // Restoring the same backup again yields a new generation.
-    let second = restore(&file, &at("second"), RestoreCa::Sealed(&key)).expect("restored");
+    let second = restore(&file, &at("second"), RestoreCa::Original(&key)).expect("restored");
     assert!(second.generation > restored.generation);
 
     let sealing = |dir: &Path| fs_err::read_to_string(dir.join("sealing.key")).expect("a key");
     for (name, from) in [("new", None), ("kept", Some(key.as_path()))] {
-        let authority = RestoreCa::New { key: from, given: None };
+        let authority = RestoreCa::New { key: from, external: None };
         let new = restore(&file, &at(name), authority).expect("restored");
-        assert_ne!(new.made.pin, restored.made.pin);
+        assert_ne!(new.init.pin, restored.init.pin);
         // The encryption key, and with it the project secrets, survives only if it is supplied.
         assert_eq!(sealing(&at(name)) == sealing(&dir), from.is_some(), "{name}");
     }
-    let authority = RestoreCa::New { key: Some(&wrong), given: None };
-    assert!(matches!(restore(&file, &at("odd"), authority), Err(BackupError::OtherKey { .. })));
+    let authority = RestoreCa::New { key: Some(&wrong), external: None };
+    assert!(matches!(restore(&file, &at("odd"), authority), Err(BackupError::WrongKey { .. })));
 }
 
 #[tokio::test]
@@ -133,7 +133,7 @@ async fn restored_backup_needs_only_the_newest_encryption_key() {
     let stage = TestServer::new().await;
     let root = tempfile::tempdir().expect("a folder");
     let at = |name: &str| root.path().join(name);
-    let (group, principal) = (&stage.ctx.group, || "ada".to_owned());
+    let (group, principal) = (&stage.ctx.identity, || "ada".to_owned());
     let version = SetVersion { version: STATE_VERSION, principal: principal() };
     stage.propose(Command::SetVersion(version)).await;
     let (name, value) = ("KEY".to_owned(), b"hunter22".to_vec().into());
@@ -141,30 +141,31 @@ async fn restored_backup_needs_only_the_newest_encryption_key() {
     let service = FleetService::new(stage.ctx.clone());
     service.set_secret(stage.request(request)).await.expect("set");
     let state = Arc::clone(&stage.ctx.replicated.local_view().state);
-    let shown = group.seal(&state, &group.authorities().shown).expect("sealed");
-    let authorities = CaBundle { revision: 1, shown, next: None, last: None };
+    let shown = group.encrypt_ca(&state, &group.authorities().current).expect("sealed");
+    let authorities = CaBundle { revision: 1, active: shown, next: None, previous: None };
     let command = SetCaBundle { authorities: authorities.clone(), key: 0, principal: principal() };
     stage.propose(Command::SetAuthorities(Box::new(command))).await;
     save_to(&stage, &at("before")).await;
     // The key has been rotated, but nothing has been re-encrypted yet.
     let old = group.encryption_key_for_state(&state).expect("it has it");
-    let (new, handed_on) = old.replaced(&group.id).expect("made");
+    let (new, handed_on) = old.rotate(&group.id).expect("made");
     let (handed_on, authorities) = (Ciphertext(handed_on), Some(authorities));
-    let command = SetEncryptionKey { number: 1, handed_on, authorities, principal: principal() };
+    let command =
+        SetEncryptionKey { number: 1, wrapped_key: handed_on, authorities, principal: principal() };
     stage.propose(Command::SetSealingKey(Box::new(command))).await;
     save_to(&stage, &at("between")).await;
 
-    let (both, newest, new) = (key_file(&stage, at("both")), at("newest"), new.alone());
+    let (both, newest, new) = (key_file(&stage, at("both")), at("newest"), new.without_previous());
     runyard_transport::write_secret(&newest, &new.expose()).expect("written");
     for (file, key) in [("before", both), ("between", newest)] {
         let dir = at(&format!("server-{file}"));
-        restore(&at(file), &dir, RestoreCa::Sealed(&key)).expect("restored");
+        restore(&at(file), &dir, RestoreCa::Original(&key)).expect("restored");
         let (state, _) = state_in(&dir);
         let ((project, name), secret) = state.secrets.first().expect("it came back");
         let value = decrypt_secret(&new, project, name, &secret.sealed);
         assert_eq!(value.as_deref(), Some(b"hunter22".as_slice()), "{file}");
         let authorities = state.authorities.as_ref().expect("they came back");
-        assert!(new.open(&group.id, &authorities.shown.key.0).is_some(), "{file}");
+        assert!(new.decrypt(&group.id, &authorities.active.key.0).is_some(), "{file}");
     }
 }
 
@@ -175,11 +176,11 @@ async fn interrupted_restore_can_be_rerun_and_other_users_directory_is_rejected(
     let (file, dir) = (root.path().join("backup"), root.path().join("server"));
     save_to(&stage, &file).await;
     let key = key_file(&stage, root.path().join("key"));
-    let first = restore(&file, &dir, RestoreCa::Sealed(&key)).expect("restored");
+    let first = restore(&file, &dir, RestoreCa::Original(&key)).expect("restored");
     // Simulate an interruption before the last write: the Raft log exists, but the identity file
     // does not.
     fs_err::remove_file(dir.join("group.json")).expect("removed");
-    let again = restore(&file, &dir, RestoreCa::Sealed(&key)).expect("it can be repeated");
+    let again = restore(&file, &dir, RestoreCa::Original(&key)).expect("it can be repeated");
     assert!(again.generation > first.generation);
     assert_eq!(state_in(&dir).1, again.generation);
 
@@ -192,10 +193,10 @@ async fn interrupted_restore_can_be_rerun_and_other_users_directory_is_rejected(
     for path in [&dir, &dir.join("group.json"), &other] {
         std::os::unix::fs::chown(path, Some(65_534), None).expect("root may");
     }
-    let restored = restore(&file, &other, RestoreCa::Sealed(&key)).expect_err("nobody's");
-    let recovered = recover(&dir).expect_err("nobody's");
+    let restored = restore(&file, &other, RestoreCa::Original(&key)).expect_err("nobody's");
+    let recovered = prepare_recovery(&dir).expect_err("nobody's");
     for refused in [restored, recovered] {
-        assert!(matches!(refused, BackupError::OtherUser { .. }), "{refused}");
+        assert!(matches!(refused, BackupError::WrongUser { .. }), "{refused}");
     }
     assert_eq!(fs_err::read_dir(&other).expect("a folder").count(), 0, "nothing was made");
 }
@@ -205,13 +206,13 @@ async fn legacy_data_directory_derives_encryption_key_from_cluster_ca() {
     let root = tempfile::tempdir().expect("a folder");
     let made = init::init(root.path()).expect("a group");
     let (_, ca) = directory::load(root.path()).expect("it loads");
-    let own = directory::sealing_key(root.path(), &ca).expect("it has one");
+    let own = directory::load_encryption_key(root.path(), &ca).expect("it has one");
     assert_ne!(own, EncryptionKey::derive_legacy_key(ca.key_der()), "a new group's is random");
     fs_err::remove_file(&made.sealing_file).expect("removed");
-    let older = directory::sealing_key(root.path(), &ca).expect("it gets one");
+    let older = directory::load_encryption_key(root.path(), &ca).expect("it gets one");
     assert_eq!(older, EncryptionKey::derive_legacy_key(ca.key_der()));
-    assert_eq!(directory::sealing_key(root.path(), &ca).expect("and keeps it"), older);
+    assert_eq!(directory::load_encryption_key(root.path(), &ca).expect("and keeps it"), older);
     runyard_transport::write_secret(&made.sealing_file, "nothing").expect("written");
-    let damaged = directory::sealing_key(root.path(), &ca).expect_err("it is none");
+    let damaged = directory::load_encryption_key(root.path(), &ca).expect_err("it is none");
     assert!(matches!(damaged, InitError::Damaged { .. }), "{damaged}");
 }

@@ -171,7 +171,7 @@ fn sweep_step(
         run.stages.iter().filter(|(_, progress)| progress.active > 0 && progress.queued == 0);
     let mut tasks = cached_stages
         .filter_map(|(stage, _)| state.stage_tasks(&run.project, &run.name, stage).next());
-    tasks.find_map(|task| advance_sweep(&ctx.live, state, task, state.clock.wall, store))
+    tasks.find_map(|task| advance_sweep(&ctx.soft_state, state, task, state.clock.wall, store))
 }
 
 /// Returns the prediction for a sweep that has begun, or `None` if that of its tasks applies.

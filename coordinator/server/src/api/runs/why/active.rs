@@ -5,7 +5,7 @@ use runyard_leader::node_timeouts::NodeTimeouts;
 use runyard_proto::v1::WhyResponse;
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Liveness, Node, Task, TaskState, WorkerPhase};
-use runyard_support::instant;
+use runyard_support::format_rfc3339;
 use runyard_types::{AttemptKey, DeploymentName, Parent, TimestampMs, WorkerKey};
 
 use super::{WhyContext, approval, describe_wedged_worker, explain_queued};
@@ -150,7 +150,7 @@ fn describe_unreachable_worker(
              returns first ({meanwhile})",
             node.name,
             node.liveness.as_str(),
-            instant(TimestampMs(since)),
+            format_rfc3339(TimestampMs(since)),
         ));
     }
 
@@ -178,8 +178,8 @@ fn describe_unreachable_worker(
          still be running, and is kept if the node returns)",
         node.name,
         node.liveness.as_str(),
-        instant(TimestampMs(since)),
-        instant(TimestampMs(until)),
+        format_rfc3339(TimestampMs(since)),
+        format_rfc3339(TimestampMs(until)),
     ))
 }
 
@@ -188,19 +188,19 @@ fn describe_progress(attempt: &Attempt) -> String {
     if let Some(stop) = &attempt.stop {
         return format!("it is being stopped on {nodes}: {}", stop.reason);
     }
-    if attempt.is_behind() {
+    if attempt.is_prefetched() {
         return format!(
             "it is waiting on {nodes} for the resources of {}",
-            attempt.after.as_ref().map(ToString::to_string).unwrap_or_default()
+            attempt.predecessor.as_ref().map(ToString::to_string).unwrap_or_default()
         );
     }
 
     match attempt.started_at {
-        Some(at) => format!("it has been running on {nodes} since {}", instant(at)),
+        Some(at) => format!("it has been running on {nodes} since {}", format_rfc3339(at)),
         None if attempt.workers.iter().all(|worker| worker.phase == WorkerPhase::Placed) => {
             format!("its environment and inputs are being prepared on {nodes}")
         }
-        None if !attempt.go => {
+        None if !attempt.may_start => {
             let preparing_nodes: Vec<String> = attempt
                 .workers
                 .iter()
@@ -258,7 +258,7 @@ mod tests {
         let apart = [(String::new(), "n1 can't reach it".to_owned())].into();
         env.ok(Command::SetApart(SetUnreachableNodes {
             node: "n2".parse().expect("a name"),
-            apart,
+            gang_exclusions: apart,
         }));
         let request = WhyRequest { project: String::new(), target: "t-1".into() };
         let answer = crate::api::runs::why::why(

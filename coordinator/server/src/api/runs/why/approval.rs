@@ -25,7 +25,7 @@ pub(super) fn explain_awaited_rollout(state: &State, task: &Task) -> Option<(Str
     let StageKind::Deploy(deploy) = state.kind_of(&task.key)? else { return None };
     let name = &deploy.name;
     let deployment = state.deployment(&task.key.project, name)?;
-    let run = deployment.rolling()?.task.as_ref().and_then(|task| task.run());
+    let run = deployment.rolling_revision()?.task.as_ref().and_then(|task| task.run());
     let status = deployment.describe_rollout()?;
 
     let remedy = run.map(|run| format!("; `runyard cancel {run}` ends it now")).unwrap_or_default();

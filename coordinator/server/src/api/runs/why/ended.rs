@@ -164,7 +164,7 @@ fn run_cancel_reason(state: &State, task: &Task) -> Option<String> {
 /// Describes the last attempt, such as `attempt 2 of 2, on gpu-01: exit code 3 after 12 s`.
 fn describe_last_attempt(task: &Task, attempt: &Attempt) -> String {
     let nodes: Vec<String> = attempt.workers.iter().map(|worker| worker.node.to_string()).collect();
-    let count = task.newest();
+    let count = task.newest_attempt_number();
     let attempt_label = if count > 1 {
         format!("attempt {} of {count}", attempt.number)
     } else {

@@ -37,7 +37,7 @@ impl<'a> HolderTotals<'a> {
 
         for worker in &node.workers {
             let holding_attempt =
-                state.attempt(&worker.attempt).filter(|(_, attempt)| !attempt.is_behind());
+                state.attempt(&worker.attempt).filter(|(_, attempt)| !attempt.is_prefetched());
             let Some((task, _)) = holding_attempt else { continue };
             if contended.lacks_cpu && task.resources.cpu.get() > 0 {
                 self.holder(&task.key).cpu_milli += task.resources.cpu.get();

@@ -57,7 +57,7 @@ fn why_points_failed_deploy_stage_to_replica_log() {
         project: runyard_types::ProjectName::default_project(),
         deployment: "digits".parse().expect("a name"),
         revision: 1,
-        what: runyard_state::RevisionOutcome::Failed { reason: "it ended".into() },
+        outcome: runyard_state::RevisionOutcome::Failed { reason: "it ended".into() },
         requests: 0,
         errors: 0,
     }));
@@ -79,7 +79,7 @@ fn a22_why_names_device_holders_only_to_authorized_users() {
         let cluster = cluster_snapshot_with_holders(&env.state, &grants);
         let node = cluster.nodes.values().next().expect("a node");
         let holder = node.devices[0].holder.as_deref();
-        assert_eq!((holder, node.tenants[0].name.as_str()), (Some(name), name));
+        assert_eq!((holder, node.allocations[0].name.as_str()), (Some(name), name));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_encryption::{encrypt_secret_with_nonce, nonce};
+use runyard_encryption::{encrypt_secret_with_nonce, generate_nonce};
 use runyard_pipeline::SecretName;
 use runyard_state::entity::{
     ForgeKind, PullRequestOrigin, RepositorySettings, RunTrigger, TriggerEvent,
@@ -37,8 +37,8 @@ async fn start(env: StateFixture) -> (TestServer, DropGuard) {
 async fn set_secret(server: &TestServer, name: &str, value: &str) {
     let (project, name) = (project(), SecretName::new(name).expect("a name"));
     let view = server.ctx.replicated.local_view();
-    let key = server.ctx.group.encryption_key_for_state(&view.state).expect("a key");
-    let nonce = nonce().expect("random bytes");
+    let key = server.ctx.identity.encryption_key_for_state(&view.state).expect("a key");
+    let nonce = generate_nonce().expect("random bytes");
     let sealed = encrypt_secret_with_nonce(nonce, &key, &project, &name, value.as_bytes());
     let (sealed, principal) = (sealed.expect("it is encrypted"), "ops".to_owned());
     server

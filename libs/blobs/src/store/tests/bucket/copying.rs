@@ -14,7 +14,7 @@ fn fill(store: &BlobStore, projects: &[ProjectName], round: u64) -> Vec<Digest> 
             store.upload_pack(project, packed.id, &packed.index, packed.size).expect("begun");
         upload.append(0, &packed.parts.concat()).and_then(|()| upload.finish()).expect("stored");
         for id in [small.id, packed.entries[0].id] {
-            store.ac_put(project, &id, b"an answer").expect("written");
+            store.put_action(project, &id, b"an answer").expect("written");
         }
     }
     store.flush_actions().expect("uploaded");
@@ -49,7 +49,7 @@ fn store_moves_through_folders_and_a_bucket_while_it_is_written() {
             true
         };
         StoreCopy { in_use: false, ..in_use }.run(record).expect("copied");
-        assert!(seen.get().there == seen.get().all && seen.get().all > 0);
+        assert!(seen.get().copied_bytes == seen.get().total_bytes && seen.get().total_bytes > 0);
         assert_eq!(to.get("backups/one.backup").expect("read").expect("there"), "a backup");
         assert_eq!((to.get("group").expect("asked"), to.last_term().expect("asked")), (None, 0));
 
@@ -58,7 +58,7 @@ fn store_moves_through_folders_and_a_bucket_while_it_is_written() {
         for (project, id) in projects.iter().flat_map(|name| kept.iter().map(move |id| (name, id)))
         {
             store.get_blob(project, id).expect("it is there");
-            assert_eq!(store.ac_get(project, id), Some(b"an answer".to_vec()));
+            assert_eq!(store.get_action(project, id), Some(b"an answer".to_vec()));
         }
         let format = store.side_files().get("format").expect("read").expect("there");
         assert_eq!(format, format!("runyard blobs {}\n", (term + 1).min(3)));

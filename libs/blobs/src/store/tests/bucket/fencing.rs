@@ -89,7 +89,7 @@ fn pack_stored_again_never_gets_the_name_of_a_deleted_one() {
     let (bucket, dir) = (TestBucket::new(), tempfile::tempdir().expect("a folder"));
     let pack = pack_of(&[chunk(1, 100)]);
     let folder = |term| {
-        let store = BlobStore::share(dir.path(), 1).expect("opens");
+        let store = BlobStore::open_shared(dir.path(), 1).expect("opens");
         store.take_over(term).expect("takes over");
         store
     };
@@ -114,7 +114,7 @@ fn store_that_is_catching_up_reports_nothing_as_lost_and_offers_nothing() {
     let bucket = TestBucket::new();
     let (old, new) = (leader(&bucket, 1), bucket.open(2));
     let seen = old.put_blob(&project(), "seen").expect("stored");
-    new.look().expect("scanned");
+    new.index_new_packs().expect("scanned");
     let unseen = old.put_blob(&project(), "unseen").expect("stored");
     new.begin_catching_up(2);
     for is_taken_over in [false, true] {

@@ -40,7 +40,7 @@ fn restart_tree_walk_and_large_file_need_few_requests() {
         assert_eq!(pack_reads(&bucket), reads, "term {term}");
     }
     let store = bucket.open_on(2, "restarted");
-    store.look().expect("scanned");
+    store.index_new_packs().expect("scanned");
     assert!(store.has_tree(&project(), tree.root).expect("walked"));
     assert_eq!(pack_reads(&bucket), 1);
 
@@ -68,18 +68,18 @@ fn outage_is_never_reported_as_a_missing_chunk() {
         let ids = [chunks[0].id, chunks[1].id];
         upload(&leader(&bucket, 1), &pack_of(&chunks)).expect("stored");
         let (follower, store) = (bucket.open(3), leader(&bucket, 2));
-        follower.look().expect("scanned");
+        follower.index_new_packs().expect("scanned");
         bucket.on_request(move |_| fault);
         for store in [&store, &follower] {
             let errors = [
                 store.read_chunk(&project(), &ids[0]).expect_err("down"),
                 store.read_run(&project(), &ids).remove(0).expect_err("down"),
                 store.has_tree(&project(), ids[0]).expect_err("down"),
-                store.reach().expect_err("down"),
+                store.check_reachable().expect_err("down"),
             ];
             assert!(errors.iter().all(StoreError::is_transient), "{errors:?}");
         }
-        follower.look().expect_err("down");
+        follower.index_new_packs().expect_err("down");
         heal(&bucket);
         assert_has(&store, &ids);
         assert_has(&follower, &ids);
@@ -119,7 +119,7 @@ fn readers_follow_a_chunk_that_the_writer_has_moved() {
     let old = leader(&bucket, 1);
     upload(&old, &pack_of(&[chunk(2, 600_000), moved.clone()])).expect("stored");
     let (follower, view) = (bucket.open(3), BlobStore::view_at(bucket.files()).expect("a view"));
-    follower.look().expect("scanned");
+    follower.index_new_packs().expect("scanned");
     let name = only_pack(&bucket);
     upload(&leader(&bucket, 2), &pack_of(std::slice::from_ref(&moved))).expect("stored");
     bucket.files().delete(&name).expect("deleted");

@@ -62,8 +62,8 @@ fn calls_without_waiting_return_while_the_bucket_hangs_and_succeed_afterwards() 
         assert!(store.has_tree(&project(), warm).expect("it is in memory"));
         assert!(!store.has_tree(&project(), key).expect("the index knows"));
         assert!(store.merge_trees(&project(), &[warm, roots[0]]).expect_err("hung").is_transient());
-        store.ac_put(&project(), &key, b"value").expect("kept locally");
-        store.ac_put(&new_project, &key, b"value").expect("left to the background");
+        store.put_action(&project(), &key, b"value").expect("kept locally");
+        store.put_action(&new_project, &key, b"value").expect("left to the background");
     });
     drop(closed);
     let merged = decide_eventually(&store, || store.merge_trees(&project(), &roots).ok());
