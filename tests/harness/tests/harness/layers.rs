@@ -269,15 +269,37 @@ fn a43_test_only_features_are_not_enabled_by_default() {
     assert!(!workspace.contains("debug-assertions"), "releases are built without, as by default");
 }
 
-/// Returns the workspace's crates from `cargo metadata`.
-fn packages() -> Vec<serde_json::Value> {
+/// Cargo builds a crate again, with all that depend on it, if the tests give it other features.
+#[test]
+fn tests_reuse_the_build_of_the_product() {
+    let product = crates_with_features(&["--package", "runyard", "--edges", "normal,build"]);
+    let with_tests = crates_with_features(&["--workspace"]);
+
+    assert!(product.iter().any(|line| line.starts_with("runyard-state ")), "{product:?}");
+    let rebuilt: Vec<_> = product.difference(&with_tests).collect();
+    assert!(rebuilt.is_empty(), "a test enables more features of {rebuilt:#?}");
+}
+
+fn crates_with_features(selection: &[&str]) -> BTreeSet<String> {
+    let tree = cargo(&[&["tree", "--prefix", "none", "--format", "{p} {f}"], selection].concat());
+    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+fn cargo(arguments: &[&str]) -> String {
     let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
+        .args(arguments)
+        .args(["--offline", "--color", "never"])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
         .expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+/// Returns the workspace's crates from `cargo metadata`.
+fn packages() -> Vec<serde_json::Value> {
+    let metadata = cargo(&["metadata", "--format-version", "1", "--no-deps"]);
+    let metadata: serde_json::Value = serde_json::from_str(&metadata).expect("JSON");
     metadata["packages"].as_array().expect("packages").clone()
 }
 

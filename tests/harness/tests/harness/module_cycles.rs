@@ -12,19 +12,6 @@ use std::path::{Path, PathBuf};
 /// The directories that contain product crates, relative to the repository root.
 const PRODUCT_DIRS: &[&str] = &["agent", "cli", "coordinator", "libs", "proto"];
 
-/// Crates that still have cycles. Do not add to this list: move the shared item down instead.
-const EXEMPT: &[&str] = &[
-    "agent/devices",
-    "agent/gateway",
-    "agent/runtime",
-    "coordinator/consensus",
-    "coordinator/scheduler",
-    "coordinator/state",
-    "libs/evaluation",
-    "libs/pipeline",
-    "proto/types",
-];
-
 /// A word, a string literal with its quotes, `::`, or one punctuation character.
 #[derive(Clone, Copy)]
 struct Token<'a> {
@@ -380,19 +367,28 @@ fn product_crates(repository: &Path) -> BTreeSet<PathBuf> {
 fn top_level_modules_of_product_crates_have_no_import_cycle() {
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let crates = product_crates(&repository);
-    for dir in EXEMPT.iter().chain(&["coordinator/server", "agent/daemon"]) {
+    for dir in ["coordinator/server", "agent/daemon"] {
         assert!(crates.contains(Path::new(dir)), "{dir} is not a product crate");
     }
-    let mut report = String::new();
-    for dir in crates {
-        let cycles = crate_cycles(&repository, &dir);
-        if !EXEMPT.iter().any(|exempt| dir == Path::new(exempt)) {
-            report += &cycles;
-        } else if cycles.is_empty() {
-            writeln!(report, "{} has no cycle: remove it from EXEMPT", dir.display()).unwrap();
-        }
-    }
+
+    let report: String = crates.iter().map(|dir| crate_cycles(&repository, dir)).collect();
     assert!(report.is_empty(), "\n{report}");
+}
+
+#[test]
+fn modules_of_the_worker_lifecycle_have_no_import_cycle() {
+    let daemon = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../agent/daemon/src");
+    // Reads `worker` as if it were a crate of its own.
+    let root = Path::new("worker/lib.rs");
+    let read = |file: &Path| {
+        let file = if file == root { Path::new("worker.rs") } else { file };
+        let source = fs::read_to_string(daemon.join(file)).ok()?;
+        Some(source.replace("crate::", "daemon::").replace("daemon::worker::", "crate::"))
+    };
+
+    let graph = module_graph(root, &read);
+    assert!(graph.contains_key("prepare"), "{graph:?}");
+    assert_eq!(describe_cycles(&graph), "");
 }
 
 /// Describes the cycles of a crate that consists of `files`.
