@@ -2,7 +2,7 @@
 //! nothing behind.
 
 use std::io::{BufRead, BufReader, Write as _};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -34,8 +34,12 @@ impl Drop for Dev {
 
 /// Starts `dev` in `folder` and waits until it is ready.
 fn dev(folder: &Path) -> Dev {
+    dev_on_port(folder, 0)
+}
+
+fn dev_on_port(folder: &Path, port: u16) -> Dev {
     let mut child = bare(folder)
-        .args(["dev", "--port", "0", "--gateway-port", "0"])
+        .args(["dev", "--port", &port.to_string(), "--gateway-port", "0"])
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
@@ -120,6 +124,37 @@ fn dev_adopts_and_restarts_processes_and_cleans_up_on_exit() {
     let ended = second.child.wait().expect("it ends");
     assert!(ended.success(), "{ended}");
     wait_none_left(&folder);
+}
+
+#[test]
+fn dev_moves_an_existing_cluster_to_the_requested_port() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let folder = dir.path().canonicalize().expect("it exists");
+    let _sweep = ProcessSweeper::of(&folder);
+    let project = folder.join("project");
+    write_files(
+        &project,
+        &[("runyard.yaml", "version: 1\nname: short\nstages:\n  a: { run: echo hello }\n")],
+    );
+
+    // Its processes keep running on the old port.
+    let mut first = dev(&folder);
+    first.child.kill().expect("it lives");
+    first.child.wait().expect("it ends");
+
+    let address = TcpListener::bind("127.0.0.1:0")
+        .and_then(|listener| listener.local_addr())
+        .expect("a free port");
+    let _second = dev_on_port(&folder, address.port());
+    TcpStream::connect(address).expect("the coordinator listens on the new port");
+
+    // The CLI and the agents follow it.
+    let run = bare(&folder)
+        .current_dir(project)
+        .args(["run", "--wait", "--timeout", "2m"])
+        .output()
+        .expect("the binary starts");
+    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
 }
 
 /// Sends a request to the gateway and returns the status line, as an error unless it is 200.

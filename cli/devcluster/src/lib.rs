@@ -121,8 +121,16 @@ impl Cluster {
     }
 
     /// Starts the processes that are not running: the coordinator, then the agents. Returns the
-    /// names of those already running.
+    /// names of those already running. If the coordinator's port changes, all are restarted.
     pub fn start(&mut self) -> Result<Vec<String>, ClusterError> {
+        let (configured_port, saved_port) = (self.options.listen.port(), self.ports.coordinator);
+        if configured_port != 0 && saved_port != 0 && configured_port != saved_port {
+            self.ports.has_coordinator_moved = true;
+            for name in self.names().iter().rev() {
+                self.terminate(name)?;
+            }
+        }
+
         let adopted: Vec<String> = self.processes.keys().cloned().collect();
         for name in self.names() {
             if !self.processes.contains_key(&name) {

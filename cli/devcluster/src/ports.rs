@@ -13,6 +13,9 @@ use super::{ClusterError, replace_file};
 pub(super) struct ClusterPorts {
     pub(super) coordinator: u16,
     pub(super) gateways: BTreeMap<String, u16>,
+    /// Whether the coordinator ever had another port, which agents may still remember.
+    #[serde(default)]
+    pub(super) has_coordinator_moved: bool,
 }
 
 impl ClusterPorts {

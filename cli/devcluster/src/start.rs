@@ -71,7 +71,7 @@ impl Cluster {
 
     fn start_coordinator(&mut self) -> Result<(), ClusterError> {
         let mut listen = self.options.listen;
-        if self.ports.coordinator != 0 {
+        if listen.port() == 0 {
             listen.set_port(self.ports.coordinator);
         }
 
@@ -160,7 +160,8 @@ impl Cluster {
         }
         command.args(&agent.flags);
 
-        if !dir.join("identity.pem").exists() {
+        // An agent that has joined takes only the address from the join string.
+        if !dir.join("identity.pem").exists() || self.ports.has_coordinator_moved {
             let stdout = self.run_cli(&["token", "create", "agent", &agent.name, "-o", "json"])?;
             let created: TokenCreateOutput = parse_command_output("token create", &stdout)?;
             // Pass the token in the environment, because every user on the host can read a command
