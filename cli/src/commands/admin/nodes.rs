@@ -298,14 +298,16 @@ fn missing_key_error(
     })
 }
 
-/// Parses taint arguments as kubectl does: `KEY=VALUE` and `KEY` add a taint, and `KEY-` removes
-/// one. A `:NoSchedule` suffix, the only supported effect, is accepted.
+/// Parses taint arguments as kubectl does: `KEY=VALUE` and `KEY` add a taint, and `KEY-` and
+/// `KEY=VALUE-` remove the one with that key. A `:NoSchedule` suffix, the only supported effect, is
+/// accepted.
 fn build_taint_request(name: String, taints: &[String]) -> Result<v1::TaintNodeRequest> {
     let mut request = v1::TaintNodeRequest { name, ..Default::default() };
     let strip_effect = |text: &str| text.strip_suffix(":NoSchedule").unwrap_or(text).to_owned();
     for text in taints {
-        if let Some(key) = text.strip_suffix('-') {
-            request.remove.push(strip_effect(key));
+        if let Some(taint) = text.strip_suffix('-').map(strip_effect) {
+            let key = taint.split_once('=').map_or(taint.as_str(), |(key, _)| key);
+            request.remove.push(key.to_owned());
             continue;
         }
         let taint: Taint = strip_effect(text).parse().map_err(|error| {

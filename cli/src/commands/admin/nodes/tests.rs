@@ -115,6 +115,15 @@ fn taints_use_kubectl_syntax_and_support_only_no_schedule() {
 }
 
 #[test]
+fn taint_with_a_value_is_removed_by_its_key() {
+    for text in ["dedicated=vision-", "dedicated=vision:NoSchedule-", "dedicated:NoSchedule-"] {
+        let request = build_taint_request("n1".into(), &[text.to_owned()]).expect("a removal");
+        assert_eq!(request.remove, ["dedicated"], "{text}");
+        assert!(request.add.is_empty(), "{text}");
+    }
+}
+
+#[test]
 fn removing_missing_taint_is_rejected() {
     let taints = ["dedicated=vision".to_owned(), "new".to_owned()];
     let keys = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect::<Vec<_>>();
