@@ -2,7 +2,8 @@
 //!
 //! Each subcommand is a module with its flags (`Args`) and a `run` function. To add one, create its
 //! file in a subject's directory, then declare the module and add a line to `verbs!`, both below.
-//! The subject modules are inline so that this file is the only one to edit.
+//! The subject modules are inline so that this file is the only one to edit. The exception is
+//! `host`, which the client build replaces with `host_stub`.
 
 mod admin {
     //! Cluster administration: nodes, access control, quotas, certificates and backups.
@@ -40,15 +41,12 @@ mod data {
     pub(super) mod source;
 }
 
-mod host {
-    //! Commands that run cluster processes on this host.
-
-    pub(super) mod agent;
-    pub(super) mod demo;
-    pub(super) mod dev;
-    pub(super) mod server;
-    mod signals;
-}
+#[cfg(feature = "host")]
+pub(crate) mod host;
+#[cfg(not(feature = "host"))]
+pub(crate) mod host_stub;
+#[cfg(not(feature = "host"))]
+pub(crate) use host_stub as host;
 
 mod inspect {
     //! Read-only views that span runs, nodes and models.
@@ -129,6 +127,8 @@ mod setup {
     pub(super) mod whoami;
 }
 
+mod build_info;
+mod external_ca;
 mod list;
 mod stdin;
 mod value_parsers;

@@ -3,33 +3,20 @@
 use std::io::IsTerminal as _;
 
 use clap::ValueEnum as _;
-use runyard_daemon::AgentLogBuffer;
 use runyard_output::{ColorChoice, color_enabled};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{EnvFilter, Layer as _, fmt};
-
-/// The filter for the agent's log buffer, which is readable remotely. It is independent of the
-/// stderr filter, because verbose library logs may contain data sent over the network.
-const BUFFER_FILTER: &str = "warn,runyard=info";
+use tracing_subscriber::{EnvFilter, Layer, Registry, fmt};
 
 /// Starts logging for a CLI command. By default only errors are logged.
 pub(crate) fn start_logging(verbose: u8, color: Option<ColorChoice>) {
-    start(verbose, color, None);
+    // A second call, in tests, fails because a subscriber is already installed.
+    let _ = tracing_subscriber::registry().with(stderr_layer(verbose, color)).try_init();
 }
 
-/// Starts logging for a daemon, at `info` level by default. Events also go to `buffer`, if given.
-pub(crate) fn start_daemon_logging(
-    verbose: u8,
-    color: Option<ColorChoice>,
-    buffer: Option<AgentLogBuffer>,
-) {
-    start(verbose.max(1), color, buffer);
-}
-
-/// Installs the subscriber. By default there is no colour if stderr is a file, as it is for a
-/// daemon.
-fn start(verbose: u8, color: Option<ColorChoice>, buffer: Option<AgentLogBuffer>) {
+/// Returns the layer that writes to stderr. By default there is no colour if stderr is a file, as
+/// it is for a daemon.
+pub(crate) fn stderr_layer(verbose: u8, color: Option<ColorChoice>) -> impl Layer<Registry> {
     let default = match verbose {
         0 => "error",
         1 => "info,h2=warn,hyper=warn,rustls=warn",
@@ -42,14 +29,5 @@ fn start(verbose: u8, color: Option<ColorChoice>, buffer: Option<AgentLogBuffer>
     let choice = color.or_else(from_environment).unwrap_or_default();
     let ansi = color_enabled(choice, std::io::stderr().is_terminal(), var);
 
-    let stderr_layer =
-        fmt::layer().with_ansi(ansi).with_writer(std::io::stderr).with_filter(filter);
-    let buffer = buffer.map(|log| {
-        let layer =
-            fmt::layer().with_ansi(false).with_target(false).with_writer(move || log.clone());
-        layer.with_filter(EnvFilter::new(BUFFER_FILTER))
-    });
-
-    // A second call, in tests, fails because a subscriber is already installed.
-    let _ = tracing_subscriber::registry().with(stderr_layer).with(buffer).try_init();
+    fmt::layer().with_ansi(ansi).with_writer(std::io::stderr).with_filter(filter)
 }

@@ -10,6 +10,7 @@ mod backup;
 mod checkpoint_folders;
 mod checkpoints;
 mod ci;
+mod client_build;
 mod cluster;
 mod collection;
 mod containers;

@@ -1,6 +1,9 @@
 //! Tests of the command-line interface: help, usage errors, hints and documented variables.
 
+// The documentation describes the full build.
+#[cfg(feature = "host")]
 mod examples;
+#[cfg(feature = "host")]
 mod reference;
 
 use clap::{CommandFactory, Parser};
@@ -182,6 +185,8 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
     }
     // Used only by tests, to fix the clock.
     code.remove("RUNYARD_NOW_MS");
+    // Read only at build time.
+    code.remove("RUNYARD_COMMIT");
     code.retain(|name| !of_stages.contains(name));
     let table = read("reference/cli-conventions.md");
     let table = table.split("## Environment").nth(1).expect("the heading");

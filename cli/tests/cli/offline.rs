@@ -272,6 +272,7 @@ fn explain_schema_and_version_work_offline() {
     let version: serde_json::Value =
         serde_json::from_slice(&home.run(&["version", "--json"]).stdout).expect("JSON");
     assert_eq!(version["client"]["version"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(version["client"]["build"], "full");
     assert_eq!(code(&home.run(&["nonsense"])), 3);
     assert_eq!(code(&home.run(&["--help"])), 0);
 }

@@ -6,18 +6,13 @@ mod peers;
 
 pub(crate) use peers::{cluster_problems, describe_expiry};
 
-use std::io::IsTerminal as _;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use runyard_client::{Client, CommandContext, retry};
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::{age, time};
 use runyard_proto::v1;
-use runyard_server::RecoveryReport;
-use serde_json::json;
 
-use crate::commands::host::server::ServerDirArgs;
+use crate::commands::host::recover;
 
 /// Timeout for the chosen coordinator to become leader. Allows for an election on a heavily loaded
 /// host.
@@ -117,17 +112,14 @@ enum ClusterCommand {
                       confirm with --yes. The other coordinators are removed permanently; new \
                       ones can join."
     )]
-    Recover {
-        #[command(flatten)]
-        dir: ServerDirArgs,
-    },
+    Recover(recover::Args),
 }
 
 /// Runs a `runyard cluster` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         // Recovery works offline: without a majority the cluster cannot respond.
-        ClusterCommand::Recover { dir } => return recover(&dir.resolve()?, env),
+        ClusterCommand::Recover(args) => return recover::run(args, env).await,
         ClusterCommand::Status => {
             let status = fetch_status(&env.read_only_client().await?).await?;
             let (version, supported) = (status.state_version, status.known_state_version);
@@ -253,58 +245,6 @@ async fn transfer_leader(env: &CommandContext, to: String) -> Result<()> {
 async fn leader_id(client: &Client) -> Result<String> {
     let leader = fetch_status(client).await?.peers.into_iter().find(|peer| peer.role == "leader");
     Ok(leader.map(|leader| leader.id).unwrap_or_default())
-}
-
-fn recover(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
-    let recovery = runyard_server::prepare_recovery(dir).map_err(super::backup::backup_error)?;
-    env.printer.warn(&data_loss_warning(&recovery.report, env.printer.render_options().now_ms));
-
-    let (global, _) = env.settings();
-    let can_ask = std::io::stdin().is_terminal() && env.printer.stderr_tty;
-    if !global.yes && !can_ask {
-        return Err(CliError::usage(
-            "recovery permanently removes the other coordinators and must be confirmed; nothing was changed",
-        )
-        .help("pass --yes to confirm that they are lost and that you accept the possible data loss"));
-    }
-    env.confirm(
-        "permanently remove the other coordinators and recover from this coordinator's data?",
-    )?;
-
-    let recovered = recovery.commit().map_err(super::backup::backup_error)?;
-    env.printer.show_if_structured(&json!({
-        "group": recovered.cluster_id,
-        "peer": recovered.peer,
-        "generation": recovered.generation,
-        "committed_index": recovered.committed,
-        "last_index": recovered.last_index,
-        "newest_ms": recovered.newest_ms,
-        "given_up": recovered.removed_peers.iter().map(|(id, _)| id).collect::<Vec<_>>(),
-        "dir": dir,
-    }))?;
-
-    let (cluster, peer) = (&recovered.cluster_id, &recovered.peer);
-    env.printer.note(&format!("coordinator {peer} is now the only member of cluster {cluster}"));
-    env.printer.suggest_command(&format!("runyard server --dir {}", dir.display()));
-    Ok(ExitOutcome::OK)
-}
-
-/// Describes how far this coordinator's log goes, and therefore what recovery may lose.
-fn data_loss_warning(report: &RecoveryReport, now_ms: u64) -> String {
-    let RecoveryReport { committed, last_index, newest_ms, .. } = report;
-    let other_peers: String =
-        report.removed_peers.iter().map(|(id, address)| format!("  {id}  {address}\n")).collect();
-    format!(
-        "Coordinator {} of cluster {} has log entries up to {last_index}; entries up to {committed} are \
-         known to be committed.\nThe latest entry is from {}, {} ago. Any writes that the other \
-         coordinators acknowledged after that will be lost.\nThese coordinators will be removed permanently \
-         and must never run again:\n{}",
-        report.peer,
-        report.cluster_id,
-        time(*newest_ms),
-        age(now_ms, *newest_ms),
-        other_peers.trim_end()
-    )
 }
 
 async fn fetch_status(client: &Client) -> Result<v1::StatusResponse> {

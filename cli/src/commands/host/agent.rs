@@ -26,14 +26,13 @@ use tokio::sync::watch;
 use self::reexec::ReexecRequest;
 pub(super) use self::reexec::{current_binary, exec_binary};
 use self::status_file::AgentProcessInfo;
-pub(crate) use self::upgrade::probe_binary_version;
+use super::allocator::start_jemalloc_background_thread;
+use super::hardening::keep_memory_private;
+use super::logging::start_daemon_logging;
+use super::sd_notify::ServiceNotifier;
 use super::server::state_dir;
 use super::signals;
-use crate::allocator::start_jemalloc_background_thread;
 use crate::commands::value_parsers::{parse_duration, parse_size};
-use crate::hardening::keep_memory_private;
-use crate::logging::start_daemon_logging;
-use crate::sd_notify::ServiceNotifier;
 
 /// The directory of the system-wide agent that the packages and the install script set up.
 const SYSTEM_AGENT_DIR: &str = "/var/lib/runyard/agent";
@@ -248,7 +247,7 @@ async fn report_phases(
 
 /// Returns the directory of this host's agent, unless there is none or `--dir` put it elsewhere. Of
 /// several, prefers a running agent, then this user's own.
-pub(crate) fn find_local_agent_dir() -> Option<PathBuf> {
+pub(super) fn find_local_agent_dir() -> Option<PathBuf> {
     let env_dir = std::env::var_os("RUNYARD_AGENT_DIR").filter(|dir| !dir.is_empty());
     let default_dirs = || [Some(SYSTEM_AGENT_DIR.into()), state_dir("agent").ok()];
     let candidates = env_dir.map_or_else(default_dirs, |dir| [Some(dir.into()), None]);
@@ -307,7 +306,7 @@ fn build_config(args: AgentRunArgs) -> Result<AgentConfig> {
     config.cache_age = args.cache_age.0;
     config.environments = args.environments;
     config.workers_cgroup = args.workers_cgroup.map(check_cgroup_name).transpose()?;
-    config.version = runyard_server::VERSION.to_owned();
+    config.version = runyard_support::VERSION.to_owned();
     config.stage_users = parse_stage_users(&args.stage_users)?;
     Ok(config)
 }

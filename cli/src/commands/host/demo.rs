@@ -134,8 +134,7 @@ fn create_demo_dir(parent: &Path) -> Result<PathBuf> {
 }
 
 fn cluster_options(dir: &Path, env: &CommandContext) -> Result<ClusterOptions> {
-    let binary = std::env::current_exe()
-        .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
+    let binary = super::full_binary()?;
     let any_port = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
     Ok(ClusterOptions {
         coordinator_env: Default::default(),

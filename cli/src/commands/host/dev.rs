@@ -213,8 +213,7 @@ async fn describe_cluster(
 }
 
 fn cluster_options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> {
-    let binary = std::env::current_exe()
-        .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
+    let binary = super::full_binary()?;
     let has_saved_ports = args.dir.join("ports.json").exists();
     let mounts = args.mounts.iter().map(|mount| {
         fs_err::canonicalize(mount).context(CliErrorKind::NotFound, || {

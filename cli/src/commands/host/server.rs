@@ -13,12 +13,14 @@ use runyard_server::{
 use runyard_types::{ByteSize, DurationMs};
 
 use super::agent::{current_binary, exec_binary, parse_join_argument};
+use super::allocator::start_jemalloc_background_thread;
+use super::hardening::keep_memory_private;
+use super::logging::start_daemon_logging;
+use super::sd_notify::ServiceNotifier;
 use super::signals;
-use crate::allocator::start_jemalloc_background_thread;
+use crate::commands::build_info::COMMIT;
+use crate::commands::external_ca::ExternalCaArgs;
 use crate::commands::value_parsers::parse_size;
-use crate::hardening::keep_memory_private;
-use crate::logging::start_daemon_logging;
-use crate::sd_notify::ServiceNotifier;
 
 /// Flags of `server`.
 #[derive(Debug, clap::Args)]
@@ -51,31 +53,15 @@ enum ServerCommand {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct ServerDirArgs {
+pub(super) struct ServerDirArgs {
     /// The coordinator's data directory [default: $XDG_STATE_HOME/runyard/server]
     #[arg(long, value_name = "DIR", env = "RUNYARD_SERVER_DIR", hide_env_values = true)]
     dir: Option<PathBuf>,
 }
 
-/// Flags for using the operator's own CA.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ExternalCaArgs {
-    /// Use your own CA certificate (PEM) instead of generating one; append its chain if clients
-    /// should receive it
-    #[arg(long, value_name = "FILE", requires = "ca_key")]
-    ca_cert: Option<PathBuf>,
-    /// The CA's private key (PEM, PKCS #8), readable only by you; each coordinator stores a copy
-    #[arg(long, value_name = "FILE", requires = "ca_cert")]
-    ca_key: Option<PathBuf>,
-}
-
 impl ExternalCaArgs {
-    pub(crate) fn is_given(&self) -> bool {
-        self.ca_cert.is_some()
-    }
-
-    pub(crate) fn into_external_ca(self) -> Option<ExternalCa> {
-        self.ca_cert.zip(self.ca_key).map(|(certificates, key)| ExternalCa { certificates, key })
+    pub(super) fn into_external_ca(self) -> Option<ExternalCa> {
+        self.into_files().map(|(certificates, key)| ExternalCa { certificates, key })
     }
 }
 
@@ -129,7 +115,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 impl ServerDirArgs {
-    pub(crate) fn resolve(self) -> Result<PathBuf> {
+    pub(super) fn resolve(self) -> Result<PathBuf> {
         match self.dir {
             Some(dir) => Ok(dir),
             None => state_dir("server"),
@@ -216,8 +202,7 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     // An immediate exit is safe: the log is always consistent, and the agents are not child
     // processes.
     let stop = signals::stop_on_signals(true)?;
-    let program = std::env::current_exe()
-        .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
+    let program = super::full_binary()?;
     let reexec_binary = current_binary()?;
     let mut hosts = args.hosts;
     if hosts.is_empty() {
@@ -234,6 +219,7 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
         blobs: args.blobs,
         peer_listen: args.peer_listen,
         node_timeouts,
+        commit: COMMIT,
     };
 
     let notifier = ServiceNotifier::from_environment();

@@ -6,6 +6,9 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
+use crate::commands::build_info::COMMIT;
+use crate::commands::host::BUILD;
+
 /// Flags of `version`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -50,8 +53,9 @@ impl Printable for VersionView {
         Ok(json!({
             "api_version": "runyard.v1",
             "client": {
-                "version": runyard_server::VERSION,
-                "commit": runyard_server::COMMIT,
+                "version": runyard_support::VERSION,
+                "commit": COMMIT,
+                "build": BUILD,
                 "session_protocol": runyard_proto::SESSION_PROTOCOL,
             },
             "coordinator": coordinator,
@@ -59,7 +63,7 @@ impl Printable for VersionView {
     }
 
     fn names(&self) -> Vec<String> {
-        vec![runyard_server::VERSION.into()]
+        vec![runyard_support::VERSION.into()]
     }
 
     fn table(&self, _options: &RenderOptions) -> Table {
@@ -67,6 +71,7 @@ impl Printable for VersionView {
             Column::new("PART"),
             Column::new("VERSION"),
             Column::new("COMMIT"),
+            Column::new("BUILD"),
             Column::wide("STATE VERSION"),
             Column::wide("GROUP"),
         ];
@@ -75,8 +80,9 @@ impl Printable for VersionView {
         let empty = || Cell::new("");
         table.row([
             Cell::new("runyard"),
-            Cell::new(runyard_server::VERSION),
-            Cell::new(runyard_server::COMMIT),
+            Cell::new(runyard_support::VERSION),
+            Cell::new(COMMIT),
+            Cell::new(BUILD),
             empty(),
             empty(),
         ]);
@@ -85,6 +91,7 @@ impl Printable for VersionView {
                 Cell::new("coordinator"),
                 Cell::new(&status.version),
                 Cell::new(&status.commit),
+                empty(),
                 Cell::new(status.state_version),
                 Cell::new(&status.group),
             ]);

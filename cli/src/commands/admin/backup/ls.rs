@@ -9,16 +9,15 @@ use runyard_proto::v1;
 use runyard_types::DurationMs;
 use serde_json::Value;
 
+use crate::commands::host;
 use crate::commands::list::IndexedList;
 
 /// Lists the backups in the cluster's blob store, or in the directory or bucket `dir`, which needs no
 /// coordinator.
 pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()> {
     if let Some(dir) = dir {
-        let folder = runyard_server::resolve_backup_dir(dir).map_err(super::backup_error)?;
-        let backups = runyard_server::list(&folder).map_err(super::backup_error)?;
-        let items = backups.into_iter().map(v1::BackupFile::from).collect();
-        let empty_message = format!("No backups in {}.", folder.path().display());
+        let (folder, items) = host::backup::list_dir(dir)?;
+        let empty_message = format!("No backups in {}.", folder.display());
         return env
             .printer
             .show(&BackupList { list: IndexedList { index: 0, items }, empty_message });

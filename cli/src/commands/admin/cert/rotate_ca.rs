@@ -5,7 +5,7 @@ use runyard_errors::{CliError, Result};
 use runyard_proto::v1;
 
 use super::list;
-use crate::commands::host::server::ExternalCaArgs;
+use crate::commands::external_ca::ExternalCaArgs;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -40,9 +40,9 @@ pub(super) async fn rotate(env: &CommandContext, args: Args) -> Result<()> {
     }
 
     let mut request = v1::RotateAuthorityRequest { finish, force, ..Default::default() };
-    if let Some(external_ca) = external_ca.into_external_ca() {
-        request.certificates_pem = files::read_text(&external_ca.certificates)?;
-        request.key_pem = files::read_secret(&external_ca.key)?;
+    if let Some((certificates, key)) = external_ca.into_files() {
+        request.certificates_pem = files::read_text(&certificates)?;
+        request.key_pem = files::read_secret(&key)?;
     }
     if finish {
         env.confirm("Clients and nodes that trust only the old CA will be locked out. Continue?")?;

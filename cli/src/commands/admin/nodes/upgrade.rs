@@ -11,7 +11,8 @@ use runyard_output::{Cell, Column, Printable, Progress, RenderOptions, Table, js
 use runyard_proto::v1;
 use serde_json::Value;
 
-use crate::commands::host::agent::probe_binary_version;
+use crate::commands::build_info::probe_binary_version;
+use crate::commands::host;
 use crate::commands::value_parsers::parse_duration;
 
 /// Interval between polls while waiting for an upgrade.
@@ -150,10 +151,7 @@ async fn start_upgrade(
     let labels = labels.collect::<Result<BTreeMap<_, _>>>()?;
 
     let files = match args.to.as_slice() {
-        [] => vec![
-            std::env::current_exe()
-                .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?,
-        ],
+        [] => vec![host::full_binary()?],
         files => files.to_vec(),
     };
     let version = binary_version(&files, args.version).await?;
@@ -212,6 +210,8 @@ async fn binary_version(files: &[PathBuf], declared: Option<String>) -> Result<S
                     return Err(CliError::usage(text).help("omit --as"));
                 }
             },
+            // `--as` vouches for a binary that cannot run here, but not for a client build.
+            Err(error) if error.kind == CliErrorKind::Usage => return Err(error),
             Err(error) => probe_error = Some(error),
         }
     }

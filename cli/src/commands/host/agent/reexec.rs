@@ -16,6 +16,8 @@ use runyard_transport::task;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
+use crate::commands::host;
+
 /// Tracks whether a re-exec was requested, and which binary to execute.
 #[derive(Debug)]
 pub(super) struct ReexecRequest {
@@ -86,7 +88,6 @@ pub(crate) fn current_binary() -> Result<PathBuf> {
     let argv0 = std::env::args_os().next().map(PathBuf::from).filter(|name| name.is_absolute());
     match argv0 {
         Some(path) => Ok(path),
-        None => std::env::current_exe()
-            .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into()),
+        None => host::full_binary(),
     }
 }

@@ -27,7 +27,7 @@ impl AgentProcessInfo {
         Some(Self {
             process: ProcessIdentity::from_pid(std::process::id().cast_signed())?,
             program: program.to_path_buf(),
-            version: runyard_server::VERSION.to_owned(),
+            version: runyard_support::VERSION.to_owned(),
             started_ms: runyard_output::now_ms(),
             connected: false,
         })

@@ -17,6 +17,8 @@ use serde_json::json;
 use super::AgentDirArgs;
 use super::status_file::AgentProcessInfo;
 use super::systemd_unit::SystemdUnit;
+use crate::commands::build_info::probe_binary_version;
+use crate::commands::host;
 
 /// Flags of `agent upgrade`.
 #[derive(Debug, clap::Args)]
@@ -40,8 +42,6 @@ pub(super) struct Args {
 
 /// How often the agent's status file is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Timeout for a binary to report its version.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let dir = args.dir.resolve()?;
@@ -90,8 +90,7 @@ async fn upgrade(
 
     let file = match file {
         Some(file) => file,
-        None => std::env::current_exe()
-            .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?,
+        None => host::full_binary()?,
     };
     let binary = BinaryPaths::new(&old.program);
     let version = binary.stage(&file).await?;
@@ -130,25 +129,6 @@ fn lock_upgrades(dir: &Path) -> Result<Flock<File>> {
             .because(std::io::Error::from(errno))
             .help("wait a minute for it to finish or roll back")
     })
-}
-
-/// Runs `copy`, a copy of `original`, and returns its version. This also proves that it can run on
-/// this host.
-pub(crate) async fn probe_binary_version(copy: &Path, original: &Path) -> Result<String> {
-    let error_message = || format!("failed to run `{}` on this host", original.display());
-    let help = "check that it is a `runyard` binary for this platform, and that the OS is recent enough for it";
-    let mut command = tokio::process::Command::new(copy);
-    command.args(["version", "--client", "-o", "json"]).kill_on_drop(true);
-
-    let output = tokio::time::timeout(VERSION_TIMEOUT, command.output())
-        .await
-        .map_err(|_| CliError::failed(error_message()).help(help))?
-        .context(CliErrorKind::Failed, error_message)
-        .map_err(|error| error.help(help))?;
-
-    let document: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    let version = document["client"]["version"].as_str();
-    version.map(ToOwned::to_owned).ok_or_else(|| CliError::failed(error_message()).help(help))
 }
 
 /// Sends SIGUSR2 to make an agent re-execute its binary.

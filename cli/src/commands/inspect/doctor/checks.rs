@@ -1,28 +1,27 @@
 //! The `runyard doctor` checks of the local host, the connection and the cluster.
 
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use runyard_client::{Client, CommandContext, once};
-use runyard_daemon::diagnostics;
 use runyard_errors::CliErrorKind;
 use runyard_output::{age, bytes, duration};
 use runyard_proto::v1::{self, HostCheck};
 
 use crate::commands::admin::cluster::{cluster_problems, describe_expiry};
+use crate::commands::host;
 
 /// Clock offset in milliseconds above which displayed times become misleading.
 const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 /// Response time above which the coordinator is reported as slow.
 const SLOW_RESPONSE: Duration = Duration::from_millis(500);
+/// Timeout for `git --version`.
+const GIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs all checks in order. Cluster checks are skipped if no coordinator responds.
 pub(super) async fn run_all(env: &CommandContext) -> Vec<HostCheck> {
-    // `dev` and `demo` need Python on this host.
-    let mut checks =
-        vec![check_git().await, diagnostics::check_python().await, diagnostics::check_open_files()];
-    if let Some(dir) = crate::commands::host::agent::find_local_agent_dir() {
-        checks.extend(diagnostics::check_host(&dir).await);
-    }
+    let mut checks = vec![check_git().await];
+    checks.extend(host::doctor_checks().await);
 
     let connection = match env.connection() {
         Ok(connection) => connection,
@@ -108,7 +107,7 @@ async fn check_coordinator(env: &CommandContext, client: &Client, checks: &mut V
     });
     checks.push(check_members(&status));
 
-    let client_version = runyard_server::VERSION;
+    let client_version = runyard_support::VERSION;
     checks.push(if status.version == client_version {
         HostCheck::ok("version", client_version)
     } else {
@@ -271,9 +270,13 @@ async fn check_nodes(client: &Client, checks: &mut Vec<HostCheck>) {
 }
 
 async fn check_git() -> HostCheck {
-    match diagnostics::first_line("git", &["--version"]).await {
-        Some(version) => HostCheck::ok("git", version),
-        None => HostCheck::warn("git", "not found", "install git so that runs record their commit"),
+    let mut git = tokio::process::Command::new("git");
+    git.arg("--version").stdin(Stdio::null()).kill_on_drop(true);
+    match tokio::time::timeout(GIT_TIMEOUT, git.output()).await {
+        Ok(Ok(output)) if output.status.success() => {
+            HostCheck::ok("git", String::from_utf8_lossy(&output.stdout).trim_end())
+        }
+        _ => HostCheck::warn("git", "not found", "install git so that runs record their commit"),
     }
 }
 

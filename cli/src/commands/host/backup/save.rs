@@ -7,16 +7,53 @@ use std::time::Duration;
 
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use runyard_client::{Client, CommandContext, is_retryable, retry};
-use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
+use runyard_output::{bytes, time};
 use runyard_proto::v1::BackupRequest;
 use runyard_server::BackupSummary;
+use serde_json::json;
 use tonic::Status;
 use ulid::Ulid;
+
+use super::{COLLECTION_NOTICE, backup_error, show};
 
 /// Timeout for receiving the next chunk from the coordinator.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of attempts when the download is interrupted.
 const MAX_ATTEMPTS: u32 = 3;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Destination file; an existing file is replaced only once the new backup is complete
+    file: PathBuf,
+}
+
+/// Runs `runyard backup save`.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let Args { file } = args;
+    let (summary, blobs_kept_until) = save(&file, env).await?;
+    let size = fs_err::metadata(&file).map_or(0, |meta| meta.len());
+    let age = match summary.age_ms {
+        0 => String::new(),
+        ms => format!("; its contents may be {} s out of date", ms.div_ceil(1_000)),
+    };
+
+    env.printer.note(&format!("saved {} to {}{age}", bytes(size), file.display()));
+    match &blobs_kept_until {
+        Ok(until) => env.printer.note(&format!(
+            "the blobs that it names are kept until {}; after that, {COLLECTION_NOTICE}",
+            time(*until)
+        )),
+        Err(reason) => env.printer.warn(&format!(
+            "the blobs that it names are not kept for it ({reason}): {COLLECTION_NOTICE}"
+        )),
+    }
+
+    let extra_fields =
+        json!({ "file": file, "bytes": size, "blobs_kept_until_ms": blobs_kept_until.ok() });
+    show(&summary, extra_fields, env)?;
+    Ok(ExitOutcome::OK)
+}
 
 /// A temporary file that is removed on drop, unless it has been renamed to its destination.
 struct PartialFile(PathBuf);
@@ -29,13 +66,10 @@ impl Drop for PartialFile {
 }
 
 /// Until when collection spares a backup's blobs, or why that is not promised.
-pub(super) type BlobsKeptUntil = std::result::Result<u64, String>;
+type BlobsKeptUntil = std::result::Result<u64, String>;
 
 /// Saves a backup of the cluster state to `file`, readable only by its owner.
-pub(super) async fn save(
-    file: &Path,
-    env: &CommandContext,
-) -> Result<(BackupSummary, BlobsKeptUntil)> {
+async fn save(file: &Path, env: &CommandContext) -> Result<(BackupSummary, BlobsKeptUntil)> {
     if file.to_string_lossy().starts_with("s3://") {
         return Err(CliError::usage("`backup save` writes only local files")
             .help("save to a file and upload it; scheduled backups are stored beside the blobs"));
@@ -70,7 +104,7 @@ pub(super) async fn save(
     };
 
     writer.sync_all().context(CliErrorKind::Failed, error_message)?;
-    let summary = runyard_server::verify_backup_file(&partial.0).map_err(super::backup_error)?;
+    let summary = runyard_server::verify_backup_file(&partial.0).map_err(backup_error)?;
 
     let folder = match file.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,

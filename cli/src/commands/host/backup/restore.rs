@@ -1,0 +1,136 @@
+//! `runyard backup restore`: creates a coordinator's directory from a backup.
+
+use std::path::PathBuf;
+
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::time;
+use runyard_server::RestoreCa;
+use serde_json::json;
+
+use super::backup_error;
+use crate::commands::external_ca::ExternalCaArgs;
+use crate::commands::host::server::ServerDirArgs;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Backup file, or its s3:// URL
+    file: PathBuf,
+    #[command(flatten)]
+    dir: ServerDirArgs,
+    /// The cluster's encryption key (a copy of a coordinator's sealing.key)
+    #[arg(long, value_name = "FILE", required_unless_present = "new_authority")]
+    key: Option<PathBuf>,
+    /// Create a new certificate authority (CA). Agents must rejoin and users must log in again.
+    /// Required if the encryption key is lost, in which case projects must also set their
+    /// secrets again
+    #[arg(long)]
+    new_authority: bool,
+    #[command(flatten)]
+    external_ca: ExternalCaArgs,
+}
+
+/// Runs `runyard backup restore`.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let Args { file, dir, key, external_ca, new_authority } = args;
+    let dir = dir.resolve()?;
+    let external_ca = external_ca.into_external_ca();
+    let authority = match key.as_deref() {
+        Some(key) if !new_authority && external_ca.is_none() => RestoreCa::Original(key),
+        key => RestoreCa::New { key, external: external_ca.as_ref() },
+    };
+    let keeps_ca = matches!(authority, RestoreCa::Original(_));
+    let has_key = key.is_some();
+    let restored = runyard_server::restore(&file, &dir, authority).map_err(backup_error)?;
+    let (cluster, summary) = (&restored.init, &restored.summary);
+    let dir_display = dir.display();
+
+    let value = json!({
+        "group": cluster.cluster_id,
+        "generation": restored.generation,
+        "pin": cluster.pin,
+        "admin_token_file": cluster.admin_file,
+        "dir": dir,
+        "ca_pem": cluster.ca_pem,
+        "from": summary,
+    });
+    env.printer.show_if_structured(&value)?;
+    let as_of = time(summary.saved_ms.saturating_sub(summary.age_ms));
+    if !env.printer.is_structured_format() {
+        let text = format!(
+            "cluster      {}\ngeneration   {}\nas of        {}\ndirectory    {dir_display}\npin          \
+             {}\nadmin token  {} (mode 0600; keep it safe)\n",
+            cluster.cluster_id,
+            restored.generation,
+            as_of,
+            cluster.pin,
+            cluster.admin_file.display()
+        );
+        env.printer.write_stdout(text.as_bytes())?;
+    }
+
+    env.printer.warn(&reverted_changes_warning(&as_of));
+    if !keeps_ca {
+        env.printer.warn(&new_ca_warning(&cluster.pin, has_key));
+    }
+
+    let store = &summary.store;
+    match &restored.blobs {
+        Some(blobs) => env
+            .printer
+            .suggest_command(&format!("runyard server --dir {dir_display} --blobs {blobs}")),
+        None => {
+            env.printer.note(&format!(
+                "backups do not include blobs: restore {} to {dir_display}/blobs first",
+                store.dir
+            ));
+            env.printer.suggest_command(&format!("runyard server --dir {dir_display}"));
+        }
+    }
+    Ok(ExitOutcome::OK)
+}
+
+/// The kinds of change that a restore undoes, each with the commands that reapply it.
+const REVERTED_CHANGES: [(&str, &str); 7] = [
+    ("revoked tokens are valid again", "runyard token revoke ID"),
+    (
+        "removed or disabled users are back, with their old roles",
+        "runyard user rm NAME, runyard user set NAME --disable",
+    ),
+    (
+        "replaced secrets have their old values, and removed secrets are back",
+        "runyard secrets set NAME, runyard secrets rm NAME",
+    ),
+    ("quotas have their old values", "runyard quota set PROJECT"),
+    (
+        "removed nodes are back, and newly joined nodes are unknown",
+        "runyard nodes rm NODE, runyard token create agent",
+    ),
+    ("cancelled runs resume", "runyard cancel RUN"),
+    ("aliases and deployments are reverted", "runyard models ls, runyard deploy ls"),
+];
+
+fn reverted_changes_warning(as_of: &str) -> String {
+    let lines = REVERTED_CHANGES.iter().map(|(effect, command)| format!("  {effect}: {command}\n"));
+    format!(
+        "The cluster was restored to its state at {as_of}. Once it is running, reapply any later \
+         changes:\n{}See docs/guide/recover.md for details.",
+        lines.collect::<String>()
+    )
+}
+
+/// Returns the steps that users and nodes must take after a restore with a new CA. If the
+/// encryption key was not given (`has_key` is false), projects must also set their secrets again.
+fn new_ca_warning(pin: &str, has_key: bool) -> String {
+    let secrets = if has_key {
+        ""
+    } else {
+        "\n  projects must set their secrets again: runyard secrets set NAME"
+    };
+    format!(
+        "The cluster has a new CA, which no client or node trusts yet. Once it is running:\n  users must \
+         log in again: runyard login HOST:7443 --pin {pin}\n  nodes must rejoin: runyard nodes rm NODE \
+         --force, runyard token create agent{secrets}\nSee `Restore without the sealing key` in \
+         docs/guide/recover.md."
+    )
+}

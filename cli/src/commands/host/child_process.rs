@@ -1,0 +1,31 @@
+//! Entry points of the child processes that coordinators and agents start from this binary.
+
+use std::process::ExitCode;
+
+use super::hardening::keep_memory_private;
+
+/// Does the work of a child process and returns its exit code, or `None` if this is not one. `main`
+/// must call it first.
+pub(crate) fn run_if_child_process() -> Option<ExitCode> {
+    // The shim and the zygote that forks it must branch off before any thread or allocation that
+    // they would inherit.
+    runyard_daemon::dispatch();
+
+    let mut args = std::env::args_os().skip(1);
+    let code = match args.next()?.to_str()? {
+        // Computes a gate's statistics. It sets its own resource limits, reads one job from stdin
+        // and writes one result to stdout.
+        "__gate" => u8::try_from(runyard_server::gate_child_main()).unwrap_or(1),
+        // Parses a table or a gate's results for the web UI.
+        "__preview" => u8::try_from(runyard_server::preview_child_main()).unwrap_or(1),
+        runyard_daemon::BUILT_IN_STAGE_VERB => {
+            runyard_transport::install_crypto();
+            // Its environment holds the project's secrets.
+            keep_memory_private();
+            let definition = args.next().unwrap_or_default();
+            runyard_daemon::built_in_stage_main(definition.as_ref())
+        }
+        _ => return None,
+    };
+    Some(ExitCode::from(code))
+}
