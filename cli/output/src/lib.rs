@@ -9,7 +9,6 @@ mod csv;
 mod error;
 mod glyph;
 mod items;
-mod markdown;
 mod printer;
 mod progress;
 mod progress_choice;

@@ -362,11 +362,11 @@ impl Table {
 
     /// Renders the table as Markdown.
     pub fn markdown(&self, options: &RenderOptions) -> String {
-        let titles = self.visible(options, &self.columns).map(|column| column.title.to_string());
+        let titles = self.visible(options, &self.columns).map(|column| &*column.title);
         let rows = self.rows.iter().map(|row| {
             self.visible(options, row).map(|cell| cell.text.clone()).collect::<Vec<_>>()
         });
-        crate::markdown::table(&titles.collect::<Vec<_>>(), rows)
+        runyard_text::markdown_table(&titles.collect::<Vec<_>>(), rows)
     }
 }
 

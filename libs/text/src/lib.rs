@@ -7,7 +7,9 @@ mod redraws;
 mod sanitise;
 mod shell;
 
-pub use markdown::{break_links, code_block, escape_markdown};
+pub use markdown::{
+    break_links, code_block, disarm_commands, escape_markdown, markdown_facts, markdown_table,
+};
 pub use redraws::{ScreenLine, TailScreen};
 pub use sanitise::{Sanitiser, join_lines, plain, shorten};
 pub use shell::{shell_quote, shell_quote_if_needed};

@@ -60,6 +60,40 @@ pub fn code_block(language: &str, text: &str) -> String {
     format!("{fence}{language}\n{}\n{fence}", text.trim_end_matches('\n'))
 }
 
+/// Returns a table whose titles and cells are escaped.
+pub fn markdown_table<Row: AsRef<[String]>>(
+    titles: &[&str],
+    rows: impl IntoIterator<Item = Row>,
+) -> String {
+    let rule = format!("|{}\n", "---|".repeat(titles.len()));
+    let rows = rows.into_iter().map(|row| table_row(row.as_ref()));
+    [table_row(titles), rule].into_iter().chain(rows).collect()
+}
+
+fn table_row(cells: &[impl AsRef<str>]) -> String {
+    let cells: Vec<String> = cells.iter().map(|cell| escape_markdown(cell.as_ref())).collect();
+    format!("| {} |\n", cells.join(" | "))
+}
+
+/// Returns a list of trusted labels, each with its escaped text.
+pub fn markdown_facts(facts: &[(&str, String)]) -> String {
+    facts
+        .iter()
+        .map(|(label, text)| format!("- **{label}**: {}\n", escape_markdown(text)))
+        .collect()
+}
+
+/// Keeps a quoted line of a pull request comment from being read as a command. The comment's author
+/// has write access, so a fork could otherwise approve itself through its log.
+pub fn disarm_commands(body: &str) -> String {
+    let disarm = |line: &str| {
+        let is_command = line.trim_start().to_ascii_lowercase().starts_with("/runyard");
+        // After the indentation, which keeps a code block inside its list item.
+        if is_command { line.replacen('/', "\u{200b}/", 1) } else { line.to_owned() }
+    };
+    body.split_inclusive('\n').map(disarm).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -75,6 +109,17 @@ mod tests {
         ] {
             assert_eq!(escape_markdown(text).replace(ZERO_WIDTH_SPACE, "·"), escaped);
         }
+    }
+
+    #[test]
+    fn a35_markdown_cell_escapes_pipes_newlines_and_html() {
+        let table = markdown_table(&["X", "Y"], [["a|b\nc", "<img src=x>"].map(String::from)]);
+        assert_eq!(table, "| X | Y |\n|---|---|\n| a\\|b c | &lt;img src=x> |\n");
+    }
+
+    #[test]
+    fn disarmed_command_keeps_its_indentation() {
+        assert_eq!(disarm_commands("/bin\n  /Runyard run\n"), "/bin\n  \u{200b}/Runyard run\n");
     }
 
     #[test]

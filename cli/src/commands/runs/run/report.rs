@@ -10,6 +10,7 @@ use runyard_output::{
     escape_markdown as escape, format_money, glyph, join_lines, json_of, number,
 };
 use runyard_proto::v1;
+use runyard_text::{disarm_commands, markdown_facts, markdown_table};
 use serde_json::{Value, json};
 
 use super::failure_logs::{self, FailureLogTail};
@@ -42,9 +43,7 @@ impl RunReport {
     }
 
     fn trigger(&self) -> String {
-        let facts = trigger_facts(&self.run).into_iter();
-        let lines: String =
-            facts.map(|(label, text)| format!("- **{label}**: {}\n", escape(&text))).collect();
+        let lines = markdown_facts(&trigger_facts(&self.run));
         if lines.is_empty() { lines } else { format!("\n{lines}") }
     }
 
@@ -82,17 +81,14 @@ impl RunReport {
                 escape(&name),
                 describe_sweep_progress(sweep)
             ));
-            for (label, text) in best_trial_facts(sweep) {
-                out.push_str(&format!("- **{label}**: {}\n", escape(&text)));
-            }
+            out.push_str(&markdown_facts(&best_trial_facts(sweep)));
             out.push_str(&format!("- **trials**: `runyard sweep show {name}`\n"));
         }
         out
     }
 
     fn stages(&self, options: &RenderOptions) -> String {
-        let mut out = "\n| Stage | Result | Took | Metrics |\n|---|---|---|---|\n".to_owned();
-        for (stage, task) in self.tasks() {
+        let rows = self.tasks().map(|(stage, task)| {
             let mut metrics: Vec<String> = task
                 .metrics
                 .iter()
@@ -105,17 +101,14 @@ impl RunReport {
                 if task.label.is_empty() { String::new() } else { format!(" {}", task.label) };
             let cached = if task.cached { ", from the cache" } else { "" };
 
-            out.push_str(&format!(
-                "| {}{} | {} {}{cached} | {} | {} |\n",
-                escape(name),
-                escape(&label),
-                glyph(&task.state),
-                escape(&task.state),
+            [
+                format!("{name}{label}"),
+                format!("{} {}{cached}", glyph(&task.state), task.state),
                 duration(options.now_ms, task.started_ms, task.ended_ms),
-                escape(&metrics.join(", "))
-            ));
-        }
-        out
+                metrics.join(", "),
+            ]
+        });
+        format!("\n{}", markdown_table(&["Stage", "Result", "Took", "Metrics"], rows))
     }
 
     fn failures(&self) -> String {
@@ -241,7 +234,7 @@ impl Printable for RunReport {
         } else {
             format!(": {}", escape(&run.reason))
         };
-        Some(format!(
+        Some(disarm_commands(&format!(
             "## {} {} {}{reason}\n{}{}{}{}{}{}{}",
             glyph(&run.state),
             escape(&run.name),
@@ -253,7 +246,7 @@ impl Printable for RunReport {
             self.stages(options),
             self.cost(),
             self.lineage()
-        ))
+        )))
     }
 }
 

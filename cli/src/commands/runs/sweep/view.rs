@@ -2,10 +2,11 @@
 
 use runyard_errors::Result;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, best_trial_facts, escape_markdown, glyph,
-    json_of, number, percent,
+    Cell, Column, Printable, RenderOptions, Table, best_trial_facts, glyph, json_of, number,
+    percent,
 };
 use runyard_proto::v1;
+use runyard_text::markdown_facts;
 use runyard_types::DurationMs;
 use serde_json::Value;
 
@@ -229,9 +230,7 @@ impl Printable for SweepView {
     }
 
     fn markdown(&self, options: &RenderOptions) -> Option<String> {
-        let fact =
-            |(label, text): &(&str, String)| format!("- **{label}**: {}\n", escape_markdown(text));
-        let mut text: String = self.facts().iter().map(fact).collect();
+        let mut text = markdown_facts(&self.facts());
         if !self.sweep.trials.is_empty() {
             text.push_str(&format!("\n{}", self.table(options).markdown(options)));
         }
