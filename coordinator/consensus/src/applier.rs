@@ -17,7 +17,7 @@ use crate::{
 pub(crate) struct Applier<S> {
     machine: S,
     applied: u64,
-    published: u64,
+    published_index: u64,
     term: u64,
     members: Members,
     entries_since_snapshot: u64,
@@ -70,7 +70,7 @@ impl<S: StateMachine> Applier<S> {
         Self {
             machine,
             applied: initial_state.applied,
-            published: 0,
+            published_index: 0,
             term: initial_state.applied_term,
             members: initial_state.members.clone(),
             entries_since_snapshot: 0,
@@ -141,8 +141,8 @@ impl<S: StateMachine> Applier<S> {
     /// Makes the applied state visible to readers. Returns the IDs of the reads that can now be
     /// served.
     pub(crate) fn publish(&mut self) -> Vec<u64> {
-        if self.published < self.applied {
-            self.published = self.applied;
+        if self.published_index < self.applied {
+            self.published_index = self.applied;
             self.machine.publish(self.applied);
         }
 

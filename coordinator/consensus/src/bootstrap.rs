@@ -45,7 +45,8 @@ pub fn init(dir: &Path, disk: &dyn Disk, config: &BootstrapConfig) -> Result<(),
         let reason = format!("peer {} is not one of the initial voters", config.peer);
         return Err(StartError::Config { name: "voters", reason });
     }
-    create_data_dir(dir, disk, config, None)
+    let initial_snapshot = None;
+    create_data_dir(dir, disk, config, initial_snapshot)
 }
 
 /// Initializes the data directory of a peer that joins an existing cluster.
@@ -67,7 +68,8 @@ pub fn init_joining(
             format!("peer {} cannot join a cluster of which it is an initial voter", config.peer);
         return Err(StartError::Config { name: "voters", reason });
     }
-    create_data_dir(dir, disk, config, None)
+    let initial_snapshot = None;
+    create_data_dir(dir, disk, config, initial_snapshot)
 }
 
 /// Creates the data directory and its WAL. If `state` is given, the log starts from that snapshot
@@ -95,7 +97,7 @@ pub(crate) fn create_data_dir(
         name == "lock"
             || name.ends_with(".tmp")
             || dir.join(name) == segment::reserve_path(dir)
-            || matches!(snapshot::parse_name(name), Some((true, _)))
+            || snapshot::parse_name(name).is_some_and(|(is_received, _index)| is_received)
     };
     let names = disk.list(dir).map_err(io_error("listing"))?;
     if let Some(name) = names.into_iter().find(|name| !is_leftover(name)) {
@@ -130,7 +132,7 @@ pub(crate) fn begin_generation(
     members: Members,
     state: &[u8],
 ) -> Result<[WalItem; 4], StartError> {
-    // Mark the snapshot as received, so that the log restarts after it.
+    // Mark the snapshot as if received from a leader, so that the log restarts after it.
     let meta = SnapshotMeta {
         received: true,
         ..SnapshotMeta::for_state(generation, generation, members, state)
@@ -157,6 +159,7 @@ pub(crate) fn begin_generation(
 ///
 /// Fails if the directory is in use, or on an I/O error.
 pub fn discard_unstarted(dir: &Path, disk: &dyn Disk) -> Result<(), StartError> {
+    // The incarnation counts the peer's starts.
     let is_unstarted = || matches!(identity(dir, disk), Ok(PeerIdentity { incarnation: 0, .. }));
     if !is_unstarted() {
         return Ok(());

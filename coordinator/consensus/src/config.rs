@@ -28,7 +28,7 @@ pub type WriteHook = Arc<dyn Fn(Duration) + Send + Sync>;
 /// `RaftInputSender::receive`.
 pub trait RaftTransport: Send + Sync + 'static {
     /// Sends or drops a message. If the message [offers a
-    /// snapshot](OutboundMessage::names_snapshot) and the recipient does not fetch it, the
+    /// snapshot](OutboundMessage::offers_snapshot) and the recipient does not fetch it, the
     /// transport must call `RaftInputSender::report_snapshot_delivery`.
     fn send(&self, message: OutboundMessage);
 
@@ -45,8 +45,8 @@ pub struct RaftConfig {
     pub cluster_id: ClusterId,
     /// The peer that the directory must belong to.
     pub peer: PeerId,
-    /// Raises the cluster's generation to this value. `None` leaves it unchanged. A value below the
-    /// directory's generation is rejected.
+    /// Raises the cluster's generation, which grows with every restore, to this value. `None`
+    /// leaves it unchanged. A value below the directory's generation is rejected.
     pub generation: Option<u64>,
     /// Size of a WAL segment. An active segment and a reserve segment always exist.
     pub segment_bytes: u64,

@@ -89,7 +89,7 @@ pub struct RaftCore {
     replicated_index: u64,
     /// Index of the last entry passed to the state machine.
     dispatched_index: u64,
-    /// Bytes held by `backlog`.
+    /// Bytes held by `apply_backlog`.
     backlog_bytes: u64,
     /// Sizes of the batches passed to the state machine, as (index, bytes).
     backlog: VecDeque<(u64, u64)>,
@@ -113,6 +113,7 @@ struct UnsyncedWrite {
     /// Total size of the entries and messages.
     bytes: u64,
     messages: Vec<Message>,
+    /// A received snapshot to restore the state machine from, once the write is durable.
     restore: Option<SnapshotMeta>,
 }
 
@@ -230,7 +231,7 @@ impl RaftCore {
     }
 
     /// Returns whether a follower may not know the commit index. If so, the caller should send
-    /// [`RaftInput::Tell`] unless new entries go out first.
+    /// [`RaftInput::NotifyCommit`] unless new entries go out first.
     pub fn needs_commit_notification(&self) -> bool {
         self.commit_notifier.uninformed_followers(&self.raw.raft).next().is_some()
     }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use crate::log::{ReserveState, WalCapacity, writer::entry_cost};
 
 /// A leader whose oldest pending write is older than this transfers leadership with
-/// `RaftInput::HandOver`.
+/// `RaftInput::TransferLeadership`.
 pub const SLOW_DISK_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// The free-space state of the WAL's disk (RELIABILITY F8).
+/// The free-space state of the WAL's disk. See F8 in `docs/reference/faults.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskState {
     /// There is enough free space.

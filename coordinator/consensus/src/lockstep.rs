@@ -32,7 +32,7 @@ pub struct LockstepPeer<S> {
     applier: Applier<S>,
     /// Writes held back because the disk is full or slow.
     held_writes: Vec<LogWrite>,
-    /// Whether to simulate a slow disk, on which writes wait for [`LockstepPeer::write`].
+    /// Whether to simulate a slow disk, on which writes wait for [`LockstepPeer::flush_writes`].
     is_disk_slow: bool,
     repair_notes: Vec<String>,
     _lock: Box<dyn DirLock>,
@@ -43,12 +43,12 @@ pub struct LockstepPeer<S> {
 pub struct StepEffects<R> {
     /// Messages to send.
     pub messages: Vec<OutboundMessage>,
-    /// Results of proposals. A successful reply means that the entry is durable, committed and
-    /// applied. Rejected membership changes also appear here.
+    /// Results of proposals, by proposal ID. A successful reply means that the entry is durable,
+    /// committed and applied. Rejected membership changes also appear here.
     pub replies: Vec<(u64, Result<R, ProposeError>)>,
-    /// Committed membership changes, each with the resulting membership.
+    /// Committed membership changes, as (proposal ID, resulting membership).
     pub changes: Vec<(u64, Members)>,
-    /// Results of reads. A read that may be served carries the applied index at that time.
+    /// Results of reads, by read ID. A read that may be served carries the applied index.
     pub reads: Vec<(u64, Result<u64, ReadError>)>,
     /// A snapshot to download from a peer and pass to [`LockstepPeer::receive_snapshot`].
     pub fetch_snapshot: Option<(PeerId, SnapshotMeta)>,
@@ -78,7 +78,7 @@ impl<S: StateMachine> LockstepPeer<S> {
         disk: Arc<dyn Disk>,
         mut machine: S,
     ) -> Result<Self, StartError> {
-        let LoadedPeer { identity, log, initial_state, snapshot, repair_notes: notes, lock } =
+        let LoadedPeer { identity, log, initial_state, snapshot, repair_notes, lock } =
             bootstrap::load_peer(&config, &disk)?;
         if let Some((meta, bytes)) = snapshot {
             machine.restore(&bytes).map_err(|source| StartError::Restore {
@@ -98,7 +98,7 @@ impl<S: StateMachine> LockstepPeer<S> {
             applier,
             held_writes: Vec::new(),
             is_disk_slow: false,
-            repair_notes: notes,
+            repair_notes,
             _lock: lock,
         })
     }
@@ -114,7 +114,7 @@ impl<S: StateMachine> LockstepPeer<S> {
         inputs: impl IntoIterator<Item = RaftInput>,
     ) -> Result<StepEffects<S::Reply>, FatalError> {
         let mut effects = StepEffects::default();
-        let mut inputs = self.admit(inputs, &mut effects);
+        let mut inputs = self.refuse_proposals_without_space(inputs, &mut effects);
         loop {
             let outputs = self.core.step(inputs);
             inputs = self.dispatch_outputs(outputs, &mut effects)?;
@@ -125,13 +125,13 @@ impl<S: StateMachine> LockstepPeer<S> {
     }
 
     /// Turns the slow-disk simulation on or off. While it is on, the peer keeps running but its
-    /// writes wait for [`write`](Self::write).
+    /// writes wait for [`flush_writes`](Self::flush_writes).
     pub fn set_slow_disk(&mut self, is_disk_slow: bool) {
         self.is_disk_slow = is_disk_slow;
     }
 
-    /// Returns whether a follower may not know the commit index. If so, send [`RaftInput::Tell`]
-    /// unless another message informs it first.
+    /// Returns whether a follower may not know the commit index. If so, send
+    /// [`RaftInput::NotifyCommit`] unless another message informs it first.
     pub fn needs_commit_notification(&self) -> bool {
         self.core.needs_commit_notification()
     }
@@ -151,8 +151,8 @@ impl<S: StateMachine> LockstepPeer<S> {
         self.step(synced)
     }
 
-    /// Saves and installs a downloaded snapshot if it matches `meta`. Otherwise reports it to the
-    /// core as lost.
+    /// Saves and installs a downloaded snapshot if it matches `meta`. Otherwise reports a failed
+    /// download to the core.
     ///
     /// # Errors
     ///
@@ -222,10 +222,11 @@ impl<S: StateMachine> LockstepPeer<S> {
         if !self.held_writes.is_empty() && !self.is_disk_slow {
             return DiskState::ReadOnly;
         }
-        disk_admission::state(self.log.capacity(), 0, self.config.segment_bytes)
+        let queued_bytes = 0;
+        disk_admission::state(self.log.capacity(), queued_bytes, self.config.segment_bytes)
     }
 
-    fn admit(
+    fn refuse_proposals_without_space(
         &self,
         inputs: impl IntoIterator<Item = RaftInput>,
         effects: &mut StepEffects<S::Reply>,
@@ -292,7 +293,8 @@ impl<S: StateMachine> LockstepPeer<S> {
         }
 
         let applied = self.applier.applied();
-        effects.reads.extend(self.applier.publish().into_iter().map(|id| (id, Ok(applied))));
+        let served_read_ids = self.applier.publish();
+        effects.reads.extend(served_read_ids.into_iter().map(|id| (id, Ok(applied))));
         if applied > applied_before {
             next_inputs.push(RaftInput::Applied { index: applied });
         }

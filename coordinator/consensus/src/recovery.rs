@@ -92,7 +92,7 @@ pub fn salvage<S: StateMachine>(
     let members = committed_members(&config, &identity, initial_state.clone())?;
     let is_membership_change = |entry: &Entry| entry.entry_type != EntryType::EntryNormal;
     // Learners are ignored, because they do not vote.
-    let is_alone = members.voters == [identity.peer.0]
+    let is_sole_voter = members.voters == [identity.peer.0]
         && members.voters_outgoing.is_empty()
         && !initial_state
             .entries
@@ -117,7 +117,7 @@ pub fn salvage<S: StateMachine>(
         commit: initial_state.commit,
         last_index,
         members,
-        is_sole_voter: is_alone,
+        is_sole_voter,
         machine,
         config,
         disk,
@@ -134,6 +134,7 @@ fn committed_members(
     initial_state: InitialState,
 ) -> Result<Members, FatalError> {
     let mut core = RaftCore::new(config.core_config(identity.incarnation), initial_state)?;
+    // A step without inputs applies the membership changes among the committed entries.
     core.step([]);
     Ok(Members::clone(&core.status().members))
 }

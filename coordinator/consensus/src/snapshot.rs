@@ -16,6 +16,8 @@ const FORMAT: u32 = 1;
 const MAGIC: &[u8; 8] = b"RUNYSNAP";
 /// Size of the fixed prefix: magic, format version, length of the header fields and checksum.
 const PREFIX_BYTES: usize = 8 + 4 + 4 + 4;
+/// Offset of the checksum, which ends the prefix.
+const CRC_OFFSET: usize = PREFIX_BYTES - 4;
 
 /// A snapshot's metadata, as recorded in the WAL.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -120,7 +122,7 @@ pub(crate) fn header(meta: &SnapshotMeta) -> Vec<u8> {
 
     // The checksum covers the whole header and is inserted before the fields.
     let crc = crc32c::crc32c(&header);
-    header.splice(PREFIX_BYTES - 4..PREFIX_BYTES - 4, crc.to_le_bytes());
+    header.splice(CRC_OFFSET..CRC_OFFSET, crc.to_le_bytes());
     header
 }
 
@@ -179,15 +181,15 @@ pub(crate) fn load(
         return Err(damaged(0, "invalid snapshot magic number"));
     }
 
-    let malformed = |e: MalformedRecord| damaged(0, e.0);
+    let malformed = |MalformedRecord(reason)| damaged(0, reason);
     let format = reader.u32().map_err(malformed)?;
     let length = reader.u32().map_err(malformed)? as usize;
     let crc = reader.u32().map_err(malformed)?;
     let fields = reader.take(length).map_err(malformed)?;
 
-    let expected = crc32c::crc32c_append(crc32c::crc32c(&bytes[..16]), fields);
+    let expected = crc32c::crc32c_append(crc32c::crc32c(&bytes[..CRC_OFFSET]), fields);
     if crc != expected {
-        return Err(damaged(16, "header checksum mismatch"));
+        return Err(damaged(CRC_OFFSET, "header checksum mismatch"));
     }
     if format != FORMAT {
         return Err(SnapshotLoadError::Newer(format));

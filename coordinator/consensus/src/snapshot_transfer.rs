@@ -29,8 +29,8 @@ impl SnapshotFile {
     /// whole file first, because the receiver would detect corruption only after a complete
     /// download.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path, requested: &SnapshotMeta) -> io::Result<Self> {
-        // The requester's metadata always has `received` set, but the local file may be of either
-        // kind.
+        // To the requester, every snapshot is a received one. This peer may have taken it itself or
+        // received it too, and the file's name and header depend on which.
         for received in [false, true] {
             let meta = SnapshotMeta { received, ..requested.clone() };
             let header = snapshot::header(&meta);
@@ -79,9 +79,9 @@ pub(crate) type InputCallback = Box<dyn Fn(RaftInput) + Send + Sync>;
 
 /// A download of a snapshot that was offered to this peer.
 ///
-/// If it is dropped before `finish`, it is reported as lost and the leader offers a snapshot again.
-/// The partial file is kept, so a download of the same snapshot can [resume](Self::take_up), even
-/// after a restart.
+/// If it is dropped before `finish`, it is reported as failed and the leader offers a snapshot
+/// again. The partial file is kept, so a download of the same snapshot can [resume](Self::resume),
+/// even after a restart.
 pub struct SnapshotDownload {
     meta: SnapshotMeta,
     disk: Arc<dyn Disk>,

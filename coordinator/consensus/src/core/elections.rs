@@ -83,8 +83,8 @@ impl ElectionTimer {
             self.last_state = state;
             self.state_changes += 1;
             match (raft.leader_id, raft.state) {
-                (0, StateRole::Candidate) => self.failed_campaigns += 1,
-                (0, _) => {}
+                (raft::INVALID_ID, StateRole::Candidate) => self.failed_campaigns += 1,
+                (raft::INVALID_ID, _) => {}
                 (leader, _) => {
                     self.last_leader = leader;
                     self.failed_campaigns = 0;
@@ -92,6 +92,7 @@ impl ElectionTimer {
             }
             self.silence_ticks = 0;
         } else if self.silence_ticks > raft.election_elapsed {
+            // The leader has ended a silence, which reset `election_elapsed`.
             if self.silence_ticks >= self.longest_pause {
                 self.longest_pause = self.silence_ticks;
                 self.longest_pause_age = 0;

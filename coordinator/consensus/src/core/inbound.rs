@@ -136,6 +136,7 @@ impl RaftCore {
             .max_by_key(|(id, progress)| {
                 let was_last_target =
                     requested_term == self.raw.raft.term && *id == self.last_transfer_target;
+                // Prefer a peer that was not just tried, then the longest log, then the lowest ID.
                 (!was_last_target, progress.matched, std::cmp::Reverse(*id))
             });
 

@@ -258,7 +258,7 @@ pub struct RaftOutputs {
     /// Responses to deliver to proposers and readers.
     pub responses: Vec<RaftResponse>,
     /// A snapshot to download from the given peer. Report the result with
-    /// [`RaftInput::SnapshotReceived`] or [`RaftInput::SnapshotLost`].
+    /// [`RaftInput::SnapshotReceived`] or [`RaftInput::SnapshotDownloadFailed`].
     pub fetch_snapshot: Option<(PeerId, SnapshotMeta)>,
     /// Requests a snapshot because another peer needs a newer one than exists.
     pub snapshot_wanted: bool,

@@ -193,7 +193,7 @@ impl MembershipTracker {
         }
 
         if members.is_joint_consensus() {
-            // Retried at every tick until it succeeds.
+            // A change without steps leaves joint consensus. Retried at every tick until accepted.
             let _ = self.propose_steps(raw, members, &[]);
         }
 

@@ -27,12 +27,12 @@ impl RaftCore {
 
         let mut items = Vec::new();
         let mut restore = None;
-        if let Some(state) = ready.hs() {
-            if self.vote_written != (state.term, state.vote) {
+        if let Some(hard_state) = ready.hs() {
+            if self.vote_written != (hard_state.term, hard_state.vote) {
                 // Write the term first: no entry on disk may have a later term than the recorded
                 // one.
-                items.push(WalItem::Vote { term: state.term, vote: state.vote });
-                self.vote_written = (state.term, state.vote);
+                items.push(WalItem::Vote { term: hard_state.term, vote: hard_state.vote });
+                self.vote_written = (hard_state.term, hard_state.vote);
             }
             self.commit_unwritten = true;
         }
@@ -64,7 +64,7 @@ impl RaftCore {
             self.write(items, out);
         }
 
-        self.apply(ready.take_committed_entries(), out);
+        self.dispatch_committed(ready.take_committed_entries(), out);
         self.reads.complete_confirmed_reads(ready.take_read_states(), &mut out.responses);
 
         let number = ready.number();
@@ -75,10 +75,11 @@ impl RaftCore {
         self.raw.advance_append_async(ready);
 
         bytes += (messages.len() * size_of::<Message>()) as u64;
+        let (written_term, _vote) = self.vote_written;
         self.hold_until_synced(UnsyncedWrite {
             write: self.last_write,
             ready: number,
-            term: self.vote_written.0,
+            term: written_term,
             bytes,
             messages,
             restore,
@@ -157,7 +158,7 @@ impl RaftCore {
         out.apply.extend(restore.map(ApplyItem::Restore));
     }
 
-    fn apply(&mut self, entries: Vec<Entry>, out: &mut RaftOutputs) {
+    fn dispatch_committed(&mut self, entries: Vec<Entry>, out: &mut RaftOutputs) {
         for entry in entries {
             let proposal = self.proposals.take_committed(entry.index, entry.term);
             let bytes = entry.data.len() as u64;

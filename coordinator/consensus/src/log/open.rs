@@ -52,7 +52,7 @@ pub(crate) fn create(
         previous_crc: 0,
         first_record: 1,
     };
-    let (record, _) = super::record::pack(items, header.first_record, header.previous_crc);
+    let (record, _crc) = super::record::pack(items, header.first_record, header.previous_crc);
 
     let file = disk.create(&temp).map_err(io_error("making", &temp))?;
     file.preallocate(segment_bytes).map_err(io_error("making", &temp))?;
@@ -248,6 +248,6 @@ pub(crate) fn peek(
     let loaded = load_segment(disk, path)?;
     let scanned = scan::scan(&loaded.bytes, loaded.header.previous_crc, loaded.header.first_record)
         .map_err(|corruption| StartError::corrupt(path, corruption.offset, corruption.reason))?;
-    let items = scanned.items.into_iter().map(|(_, item)| item).collect();
+    let items = scanned.items.into_iter().map(|(_offset, item)| item).collect();
     Ok((loaded.header, items))
 }

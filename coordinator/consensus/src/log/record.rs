@@ -29,6 +29,7 @@ pub(crate) enum WalItem {
     Snapshot(SnapshotMeta),
 }
 
+// The tag byte that starts each encoded item.
 const GENESIS: u8 = 1;
 const STARTED: u8 = 2;
 const GENERATION: u8 = 3;
@@ -87,6 +88,7 @@ impl WalItem {
     pub(crate) fn size_max(&self) -> usize {
         match self {
             Self::Entry(entry) => ENTRY_OVERHEAD + entry.data.len() + entry.context.len(),
+            // At most a tag byte and two `u64` fields.
             Self::Started { .. } | Self::Generation(_) | Self::Vote { .. } | Self::Commit(_) => 17,
             Self::Genesis(_) | Self::Snapshot(_) => {
                 let mut bytes = Vec::new();

@@ -16,7 +16,9 @@ pub(crate) const GENESIS_TERM: u64 = 1;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct WalMetadata {
     pub(crate) genesis: Option<Members>,
+    /// Number of times that this peer has started.
     pub(crate) incarnation: u64,
+    /// Raised by every restore or recovery of the cluster.
     pub(crate) generation: u64,
     pub(crate) term: u64,
     pub(crate) vote: u64,
@@ -83,7 +85,7 @@ pub(crate) struct RecoveredWal {
     pub(crate) metadata: WalMetadata,
     /// Contiguous entries, which may start before the snapshots.
     pub(crate) entries: Vec<Entry>,
-    /// Index of a received snapshot that all entries come after, or 0.
+    /// Index of the snapshot received from a leader that all entries come after, or 0.
     received_snapshot_index: u64,
 }
 

@@ -68,7 +68,7 @@ impl SegmentHeader {
         if reader.take(MAGIC.len()) != Ok(MAGIC) {
             return Err(damaged("invalid segment magic number"));
         }
-        let format = reader.u32().map_err(|e| damaged(e.0))?;
+        let format = reader.u32().map_err(|MalformedRecord(reason)| damaged(reason))?;
 
         // Verify the checksum first, so that a corrupt format number is not mistaken for a newer
         // format. Newer formats must keep the header layout up to here and the position of the
@@ -84,7 +84,8 @@ impl SegmentHeader {
             };
             Ok((header, reader.u32()?))
         };
-        let (header, crc) = parse(&mut reader).map_err(|e: MalformedRecord| damaged(e.0))?;
+        let (header, crc) =
+            parse(&mut reader).map_err(|MalformedRecord(reason)| damaged(reason))?;
 
         if crc != crc32c::crc32c(&first_sector[..HEADER_BYTES]) {
             return Err(damaged("header checksum mismatch"));
@@ -96,6 +97,7 @@ impl SegmentHeader {
     }
 }
 
+/// Size of the header's fields before its checksum, in the order of [`SegmentHeader::encode`].
 const HEADER_BYTES: usize = 8 + 4 + 16 + 8 + 8 + 8 + 4 + 8;
 
 /// Returns the file name of a segment.

@@ -88,7 +88,7 @@ impl WalWriter {
     pub(crate) fn append(&mut self, items: &[WalItem]) -> Result<(), AppendError> {
         let mut written = 0;
         while written < items.len() {
-            let count = batch_len(&items[written..], self.record_target());
+            let count = batch_len(&items[written..], self.record_target_bytes());
             let batch = &items[written..written + count];
             self.append_record(batch).map_err(|error| match error {
                 AppendError::NoSpace { .. } => AppendError::NoSpace { written },
@@ -183,7 +183,7 @@ impl WalWriter {
         Ok(())
     }
 
-    fn record_target(&self) -> usize {
+    fn record_target_bytes(&self) -> usize {
         // Limit records to half a segment, to leave space for the repeated metadata.
         RECORD_TARGET_BYTES
             .min(usize::try_from(self.segment_bytes / 2).unwrap_or(RECORD_TARGET_BYTES))

@@ -35,6 +35,7 @@ pub(super) enum ApplyMessage<R> {
     SnapshotNow {
         force: bool,
     },
+    /// The result of the snapshot thread. `Ok(None)` means that the disk is full.
     SnapshotSaved(Result<Option<SnapshotMeta>, FatalError>),
 }
 
@@ -51,7 +52,7 @@ pub(super) struct ApplyThread<S: StateMachine> {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) config: RaftConfig,
     pub(super) reads: BTreeMap<u64, PendingRead>,
-    /// The applied index at which the peer becomes ready.
+    /// The applied index at which the peer has replayed its log and is ready to serve.
     pub(super) ready_index: u64,
     pub(super) snapshot_thread: Option<HelperThread>,
     /// When to retry a snapshot that could not be saved.
@@ -126,7 +127,7 @@ impl<S: StateMachine> ApplyThread<S> {
                     break;
                 }
             };
-            if let (Some(pending), Some((_, reply))) = (pending, reply) {
+            if let (Some(pending), Some((_proposal_id, reply))) = (pending, reply) {
                 replies.push((pending, reply));
             }
 
@@ -138,8 +139,8 @@ impl<S: StateMachine> ApplyThread<S> {
         }
 
         let applied = self.applier.applied();
-        for id in self.applier.publish() {
-            if let Some(pending) = self.reads.remove(&id) {
+        for read_id in self.applier.publish() {
+            if let Some(pending) = self.reads.remove(&read_id) {
                 pending.complete(Ok(applied));
             }
         }

@@ -21,8 +21,8 @@ const ROUNDS_MAX: usize = 2;
 pub(super) trait CombinerWorker {
     type Item;
 
-    /// Processes all queued items in order, possibly none. Returns when the worker next needs a
-    /// round even if no items arrive.
+    /// Processes all queued items in order, possibly none. Returns the time at which the worker
+    /// next needs a round even if no items arrive.
     fn round(&mut self, items: VecDeque<Self::Item>) -> Option<Instant>;
 }
 
@@ -127,6 +127,7 @@ impl<W: CombinerWorker> Combiner<W> {
             let is_due =
                 !state.closed && state.due_at.is_some_and(|due_at| Instant::now() >= due_at);
             state = match state.idle_worker.take() {
+                // A caller is running a round, so sleep without a deadline until notified.
                 None => self.sleep(state, None),
                 Some(worker) if is_due || !state.items.is_empty() => self.round(state, worker),
                 Some(worker) if state.closed => {

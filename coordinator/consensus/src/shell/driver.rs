@@ -75,7 +75,7 @@ pub(super) struct RaftDriver<R: Send + 'static> {
     pub(super) config: RaftConfig,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) capacity: WalCapacity,
-    /// The applied index at which the peer becomes ready.
+    /// The applied index at which the peer has replayed its log and is ready to serve.
     pub(super) ready_index: u64,
     pub(super) state: PendingRequests<R>,
 }
@@ -84,14 +84,14 @@ pub(super) struct RaftDriver<R: Send + 'static> {
 pub(super) struct PendingRequests<R> {
     next_id: u64,
     proposals: BTreeMap<u64, PendingProposal<R>>,
-    changes: BTreeMap<u64, PendingChange>,
+    membership_changes: BTreeMap<u64, PendingChange>,
     reads: BTreeMap<u64, PendingRead>,
     /// Writes that are not yet durable, as (number, maximum WAL bytes, submission time).
-    unsynced: VecDeque<(u64, u64, Instant)>,
+    unsynced_writes: VecDeque<(u64, u64, Instant)>,
     queued_bytes: u64,
-    /// Proposals not yet passed to the core, in order. They wait only while the next segment is
-    /// being allocated, and count towards the usual proposal limits.
-    deferred: VecDeque<(Vec<u8>, Option<u64>, PendingProposal<R>)>,
+    /// Proposals not yet passed to the core, in order, as (data, required term, proposal). They
+    /// wait only while the next segment is being allocated, and count towards the proposal limits.
+    deferred_proposals: VecDeque<(Vec<u8>, Option<u64>, PendingProposal<R>)>,
     /// WAL bytes of the proposals admitted in this round.
     admitted_bytes: u64,
     is_wal_blocked: bool,
@@ -109,11 +109,11 @@ impl<R> PendingRequests<R> {
         Self {
             next_id: 0,
             proposals: BTreeMap::new(),
-            changes: BTreeMap::new(),
+            membership_changes: BTreeMap::new(),
             reads: BTreeMap::new(),
-            unsynced: VecDeque::new(),
+            unsynced_writes: VecDeque::new(),
             queued_bytes: 0,
-            deferred: VecDeque::new(),
+            deferred_proposals: VecDeque::new(),
             admitted_bytes: 0,
             is_wal_blocked: false,
             next_tick: None,
@@ -171,8 +171,9 @@ impl<R: Send + 'static> RaftDriver<R> {
         let tick = self.config.tick;
         let due_at = *self.state.next_tick.get_or_insert_with(|| Instant::now() + tick);
         let role = self.core.role();
+        // Heartbeats go out at every second tick. A follower allows half a tick more.
         Some(match self.state.last_message_at {
-            _ if role == RaftRole::Leader && self.state.unsynced.is_empty() => due_at + tick,
+            _ if role == RaftRole::Leader && self.state.unsynced_writes.is_empty() => due_at + tick,
             Some(last_message_at) if role == RaftRole::Follower => {
                 due_at.max(last_message_at + tick * 5 / 2)
             }
@@ -180,7 +181,7 @@ impl<R: Send + 'static> RaftDriver<R> {
         })
     }
 
-    /// Returns the ticks that are due alongside `inputs`, plus `HandOver` if the disk is slow.
+    /// Returns the ticks due alongside `inputs`, plus `TransferLeadership` if the disk is slow.
     fn due_ticks(&mut self, inputs: &[RaftInput]) -> Vec<RaftInput> {
         let now = Instant::now();
         let tick = self.config.tick;
@@ -200,7 +201,7 @@ impl<R: Send + 'static> RaftDriver<R> {
             // did not tick either.
             self.state.next_tick = Some(if now >= due_at { now + tick } else { due_at });
 
-            let oldest = self.state.unsynced.front();
+            let oldest = self.state.unsynced_writes.front();
             if oldest.is_some_and(|(_, _, submitted_at)| {
                 now.duration_since(*submitted_at) > SLOW_DISK_THRESHOLD
             }) {
@@ -219,12 +220,12 @@ impl<R: Send + 'static> RaftDriver<R> {
                 inputs.push(input);
             }
             DriverMessage::Propose { data, term, pending } => {
-                self.state.deferred.push_back((data, term, pending));
+                self.state.deferred_proposals.push_back((data, term, pending));
                 self.admit_deferred(inputs);
             }
             DriverMessage::Change { change, pending } => {
                 let id = self.allocate_id();
-                self.state.changes.insert(id, pending);
+                self.state.membership_changes.insert(id, pending);
                 inputs.push(RaftInput::ChangeMembership { id, change });
             }
             DriverMessage::Read { pending } => {
@@ -246,8 +247,9 @@ impl<R: Send + 'static> RaftDriver<R> {
     /// Admits deferred proposals in order, so that a small one never overtakes a large one that has
     /// to wait.
     fn admit_deferred(&mut self, inputs: &mut Vec<RaftInput>) {
-        while let Some((data, term, pending)) = self.state.deferred.pop_front() {
-            // The inputs before this one cannot win another term, which takes a round of votes.
+        while let Some((data, term, pending)) = self.state.deferred_proposals.pop_front() {
+            // The term can be checked before the step: inputs queued ahead of this proposal cannot
+            // make this peer the leader of a new term, which takes a round of votes.
             if term.is_some_and(|term| term != self.core.term()) {
                 pending.complete(Err(ProposeError::NotLeader { hint: self.core.status().leader }));
                 continue;
@@ -270,7 +272,7 @@ impl<R: Send + 'static> RaftDriver<R> {
                     inputs.push(RaftInput::Propose { id, data });
                 }
                 DiskAdmission::Wait => {
-                    self.state.deferred.push_front((data, term, pending));
+                    self.state.deferred_proposals.push_front((data, term, pending));
                     return;
                 }
             }
@@ -283,8 +285,8 @@ impl<R: Send + 'static> RaftDriver<R> {
     }
 
     fn handle_synced(&mut self, write: u64) {
-        while self.state.unsynced.front().is_some_and(|(number, _, _)| *number <= write) {
-            if let Some((_, bytes, _)) = self.state.unsynced.pop_front() {
+        while self.state.unsynced_writes.front().is_some_and(|(number, _, _)| *number <= write) {
+            if let Some((_, bytes, _)) = self.state.unsynced_writes.pop_front() {
                 self.state.queued_bytes -= bytes;
             }
         }
@@ -316,7 +318,7 @@ impl<R: Send + 'static> RaftDriver<R> {
         }
         for write in outputs.writes {
             let bytes = write.items.iter().map(wal_bytes).sum();
-            self.state.unsynced.push_back((write.number, bytes, Instant::now()));
+            self.state.unsynced_writes.push_back((write.number, bytes, Instant::now()));
             self.state.queued_bytes += bytes;
             self.log.push(LogThreadMessage::Write(write));
         }
@@ -327,7 +329,7 @@ impl<R: Send + 'static> RaftDriver<R> {
                 RaftResponse::Refused { id, error } => {
                     if let Some(pending) = self.state.proposals.remove(&id) {
                         pending.complete(Err(error));
-                    } else if let Some(pending) = self.state.changes.remove(&id) {
+                    } else if let Some(pending) = self.state.membership_changes.remove(&id) {
                         pending.complete(Err(error));
                     }
                 }
@@ -348,7 +350,7 @@ impl<R: Send + 'static> RaftDriver<R> {
             let handle = self.handle.clone();
             let send_input = Box::new(move |input| handle.enqueue(DriverMessage::Input(input)));
             // Without a transport, no peer could have offered a snapshot. A dropped download is
-            // reported as lost.
+            // reported as failed.
             let download =
                 SnapshotDownload::new(meta, self.disk.clone(), self.config.dir.clone(), send_input);
             if let Some(transport) = &self.config.transport {
@@ -371,7 +373,7 @@ impl<R: Send + 'static> RaftDriver<R> {
             ApplyItem::Entry {
                 proposal: Some(id), body: EntryPayload::Members(members), ..
             } => {
-                if let Some(pending) = self.state.changes.remove(id) {
+                if let Some(pending) = self.state.membership_changes.remove(id) {
                     pending.complete(Ok(members.clone()));
                 }
                 None

@@ -72,7 +72,8 @@ impl PeerThreads {
         log: LogThread<S::Reply>,
         apply: ApplyThread<S>,
     ) -> io::Result<()> {
-        let serve = move || raft.serve(driver).map_err(|WorkerPanicked| panicked("the Raft core"));
+        let serve =
+            move || raft.serve(driver).map_err(|WorkerPanicked| panic_error("the Raft core"));
         self.raft = Some(spawn("raft", on_fatal.clone(), serve)?);
         self.spawn_writer_thread("raft-log", on_fatal, move || log.run())?;
         self.spawn_writer_thread("raft-apply", on_fatal, move || apply.run())
@@ -109,7 +110,7 @@ pub fn start<S: StateMachine>(
     disk: Arc<dyn Disk>,
     mut machine: S,
 ) -> Result<RaftHandle<S::Reply>, StartError> {
-    let LoadedPeer { identity, log, initial_state, snapshot, repair_notes: notes, lock } =
+    let LoadedPeer { identity, log, initial_state, snapshot, repair_notes, lock } =
         bootstrap::load_peer(&config, &disk)?;
     let mut snapshot_index = 0;
     if let Some((meta, bytes)) = snapshot {
@@ -127,6 +128,7 @@ pub fn start<S: StateMachine>(
     let status = core.status();
     // In a single-node cluster, the first entry of the new term commits the whole log.
     let ready_index = if core.needs_ticks() { commit } else { status.last_index };
+    let queued_bytes = 0;
     let shared_status = SharedStatus::new(RaftStatus {
         identity,
         role: status.role,
@@ -138,11 +140,11 @@ pub fn start<S: StateMachine>(
         last_index: status.last_index,
         last_durable: status.last_durable,
         snapshot_index,
-        disk: disk_admission::state(log.capacity(), 0, config.segment_bytes),
+        disk: disk_admission::state(log.capacity(), queued_bytes, config.segment_bytes),
         members: status.members,
         ready: false,
         stopped: false,
-        repair_notes: notes,
+        repair_notes,
     });
 
     let raft = DriverHandle::new();
@@ -263,7 +265,7 @@ impl<R: Send + 'static> RaftHandle<R> {
     }
 
     /// Sets whether this peer abstains from leadership. An abstaining peer neither campaigns nor
-    /// accepts a transfer. A current leader remains leader until it calls `hand_over`.
+    /// accepts a transfer. A current leader remains leader until it calls `transfer_leadership`.
     pub fn set_abstaining(&self, is_abstaining: bool) {
         self.raft.enqueue(DriverMessage::Input(RaftInput::Abstain(is_abstaining)));
     }
@@ -415,7 +417,7 @@ impl RaftInputSender {
 
 type FatalCallback = Arc<dyn Fn(&FatalError) + Send + Sync>;
 
-fn panicked(subject: &str) -> FatalError {
+fn panic_error(subject: &str) -> FatalError {
     FatalError::Internal(format!("{subject} panicked; see the message above"))
 }
 
@@ -427,7 +429,7 @@ fn spawn(
     thread::Builder::new().name(name.into()).spawn(move || {
         // A panic on one thread must not leave the others waiting forever.
         let result = catch_unwind(AssertUnwindSafe(body))
-            .unwrap_or_else(|_| Err(panicked(&format!("thread {name}"))));
+            .unwrap_or_else(|_| Err(panic_error(&format!("thread {name}"))));
         if let Err(fatal) = result {
             on_fatal(&fatal);
         }

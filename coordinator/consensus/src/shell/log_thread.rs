@@ -31,6 +31,7 @@ pub(super) struct LogThread<R: Send + 'static> {
     pub(super) log: WalWriter,
     pub(super) inbox: Inbox<LogThreadMessage>,
     pub(super) raft: DriverHandle<R>,
+    /// Items that are not written yet. They stay here while the WAL has no space.
     pub(super) held_items: VecDeque<WalItem>,
     /// Number of the last write whose items are in `held_items`.
     pub(super) last_held_write: u64,
@@ -63,11 +64,11 @@ impl<R: Send + 'static> LogThread<R> {
 
     /// Runs until the inbox is closed and everything that fits on disk is written.
     pub(super) fn run(mut self) -> Result<(), FatalError> {
-        self.make_reserve();
+        self.start_reserve_allocation();
         while let Some(messages) = self.inbox.take(self.retry_at) {
             if self.retry_at.is_some_and(|at| Instant::now() >= at) {
                 self.retry_at = None;
-                self.make_reserve();
+                self.start_reserve_allocation();
             }
 
             for message in messages {
@@ -113,14 +114,15 @@ impl<R: Send + 'static> LogThread<R> {
             }
         }
 
-        self.make_reserve();
+        self.start_reserve_allocation();
         Ok(())
     }
 
     /// After a snapshot is recorded, deletes the segments and snapshot files that precede the
     /// previous snapshot.
     fn compact(&mut self) -> Result<(), FatalError> {
-        if self.log.compact()? {
+        let freed_space = self.log.compact()?;
+        if freed_space {
             self.retry_at = None;
         }
 
@@ -140,7 +142,7 @@ impl<R: Send + 'static> LogThread<R> {
     }
 
     /// Allocates the reserve segment on a helper thread, because zero-filling it is slow.
-    fn make_reserve(&mut self) {
+    fn start_reserve_allocation(&mut self) {
         if self.log.has_reserve || self.reserve_thread.is_some() || self.retry_at.is_some() {
             return;
         }
@@ -191,6 +193,7 @@ impl<R: Send + 'static> LogThread<R> {
 
     fn capacity_message(&self) -> DriverMessage<R> {
         let mut capacity = self.log.capacity();
+        // The writer reports any missing reserve segment as `DiskFull`.
         if capacity.reserve == ReserveState::DiskFull && !self.is_disk_full {
             capacity.reserve = ReserveState::Allocating;
         }

@@ -71,16 +71,18 @@ impl SharedStatus {
     }
 
     pub(super) fn get(&self) -> RaftStatus {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let (status, _) = &*self.0;
+        status.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Updates the status, and wakes waiters if `ready` or `stopped` changed.
     pub(super) fn update(&self, change: impl FnOnce(&mut RaftStatus)) {
-        let mut status = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (status, readiness_changed) = &*self.0;
+        let mut status = status.lock().unwrap_or_else(PoisonError::into_inner);
         let previous = (status.ready, status.stopped);
         change(&mut status);
         if previous != (status.ready, status.stopped) {
-            self.0.1.notify_all();
+            readiness_changed.notify_all();
         }
     }
 
@@ -88,13 +90,14 @@ impl SharedStatus {
     /// ready and running.
     pub(super) fn wait_ready(&self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
-        let mut status = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (status, readiness_changed) = &*self.0;
+        let mut status = status.lock().unwrap_or_else(PoisonError::into_inner);
         while !status.ready && !status.stopped {
             let remaining = deadline.saturating_duration_since(Instant::now());
             if remaining.is_zero() {
                 break;
             }
-            let result = self.0.1.wait_timeout(status, remaining);
+            let result = readiness_changed.wait_timeout(status, remaining);
             status = result.unwrap_or_else(PoisonError::into_inner).0;
         }
         status.ready && !status.stopped

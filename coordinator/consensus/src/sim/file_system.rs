@@ -169,6 +169,7 @@ impl SimFileSystem {
         }
     }
 
+    /// Returns the number of unsynced bytes and unsynced sectors.
     pub(super) fn unsynced(&self) -> (usize, usize) {
         let writes = || self.files.values().flat_map(|file| &file.pending);
         let bytes = writes().map(|write| write.bytes.len()).sum();
