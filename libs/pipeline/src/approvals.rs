@@ -23,8 +23,9 @@ impl Pipeline {
         }
     }
 
-    /// Returns the stages whose `approval`, or whose rollout's, was removed or lowered since `base`,
-    /// and those that no longer depend on one. Stages that merely follow these are left out.
+    /// Returns the stages for which a required approval was removed or lowered since `base`: the
+    /// stage's own, that of a rollout step, or one upstream that the stage no longer waits for.
+    /// Stages that are only downstream of a returned stage are left out.
     pub(crate) fn weakened_approvals(&self, base: &Pipeline) -> BTreeSet<StageName> {
         let new_roles = self.required_approvals();
         let old_roles = base.required_approvals();

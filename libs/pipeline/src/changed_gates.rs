@@ -65,7 +65,8 @@ impl Pipeline {
             [self, base].map(|pipeline| pipeline.stage(gate.as_str()).map(|stage| &stage.kind));
         let [Some(StageKind::Gate(new)), Some(StageKind::Gate(old))] = kinds else { return false };
 
-        let evaluations = [self, base].map(|pipeline| pipeline.stage(new.results.as_str()));
+        let evaluation_name = new.results.as_str();
+        let evaluations = [self, base].map(|pipeline| pipeline.stage(evaluation_name));
         let [Some(new_evaluation), Some(old_evaluation)] = evaluations else { return false };
         let [new_matrix, old_matrix] = [new_evaluation, old_evaluation]
             .map(|stage| stage.matrix.as_ref().map(|matrix| (&matrix.axes, &matrix.exclude)));

@@ -45,8 +45,8 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     let mut stages: Vec<Option<Stage>> =
         draft.stages.into_iter().map(|draft| Some(graph::into_stage(draft))).collect();
     let stages = order.into_iter().filter_map(|index| stages[index].take()).collect();
-    let params = draft.params.into_iter().map(|(name, (param, _))| (name, param)).collect();
-    let concurrency = draft.concurrency.map(|(concurrency, _)| concurrency);
+    let params = draft.params.into_iter().map(|(name, (param, _span))| (name, param)).collect();
+    let concurrency = draft.concurrency.map(|(concurrency, _span)| concurrency);
 
     Some(Pipeline {
         version: cx.version,

@@ -216,10 +216,9 @@ pub(crate) fn closest_match<'c>(
             let min_similarity = if is_typo { 0.85 } else { 0.0 };
             (strsim::jaro_winkler(&lowercase, candidate).max(min_similarity), candidate)
         })
-        .fold(
-            (0.0, None),
-            |best, (score, candidate)| if score > best.0 { (score, Some(candidate)) } else { best },
-        );
+        .fold((0.0, None), |(best_score, best), (score, candidate)| {
+            if score > best_score { (score, Some(candidate)) } else { (best_score, best) }
+        });
     if similarity >= 0.8 { best } else { None }
 }
 

@@ -50,11 +50,11 @@ pub fn params_env(values: &BTreeMap<Name, ParamValue>) -> BTreeMap<String, Strin
 /// require. From version 2, `args: flags` passes a boolean as `--name` if it is true, and otherwise
 /// omits it. For a trial, `params` includes its hyperparameters.
 pub fn command_line(pipeline: &Pipeline, stage: &Stage, params: &BTreeMap<Name, String>) -> String {
-    let run = stage.command().unwrap_or_default();
-    let Some(args) = stage.args else { return run.to_owned() };
+    let written_command = stage.command().unwrap_or_default();
+    let Some(args) = stage.args else { return written_command.to_owned() };
 
     let has_switches = pipeline.version >= 2 && args == Args::Flags;
-    let mut command = run.trim_end().to_owned();
+    let mut command = written_command.trim_end().to_owned();
     for (name, value) in params {
         let hyperparameter = stage.tune.as_ref().and_then(|tune| tune.parameter(name.as_str()));
         let written_name = hyperparameter.map_or(name.as_str(), TuneParameter::written_name);

@@ -2,8 +2,7 @@
 //! unbounded recursion.
 //!
 //! Invariant: no input makes parsing or evaluation panic or overflow the stack. Expressions are
-//! limited to [`SOURCE_BYTES_MAX`] bytes, [`DEPTH_MAX`] levels of nesting and [`STEPS_MAX`] steps
-//! (RELIABILITY A4).
+//! limited to [`SOURCE_BYTES_MAX`] bytes, [`DEPTH_MAX`] levels of nesting and [`STEPS_MAX`] steps.
 
 mod ast;
 mod eval;

@@ -45,7 +45,8 @@ pub(crate) fn blame(
         return Vec::new();
     }
 
-    let repaired_badness = badness(&diagnose(&replace_lookalikes(source, None)));
+    let skipped_line = None;
+    let repaired_badness = badness(&diagnose(&replace_lookalikes(source, skipped_line)));
     if repaired_badness >= badness(diagnostics) {
         return Vec::new();
     }

@@ -77,12 +77,14 @@ pub(crate) fn check_value(
     if let Some(min) = param.min
         && compare_to(min) == Some(Ordering::Less)
     {
-        return Err(range_error(true, min));
+        let is_below = true;
+        return Err(range_error(is_below, min));
     }
     if let Some(max) = param.max
         && compare_to(max) == Some(Ordering::Greater)
     {
-        return Err(range_error(false, max));
+        let is_below = false;
+        return Err(range_error(is_below, max));
     }
 
     if !param.choices.is_empty() && !param.choices.contains(value) {

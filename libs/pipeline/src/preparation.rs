@@ -16,7 +16,7 @@ const RETRY_BACKOFF: DurationMs = DurationMs(2_000);
 impl Pipeline {
     /// Adds the built-in stages, each before the first stage that needs it. Inputs with the same
     /// source and `include` share them. `in_place_location` returns where the data of a dataset
-    /// input lies, if its version is in place.
+    /// input lies, if its version was registered in place, without a copy in the blob store.
     ///
     /// A pipeline that already has built-in stages is left as it is.
     pub fn add_preparation_stages<'a>(
@@ -57,7 +57,7 @@ impl Pipeline {
         self.preparing_need(stage, stage.inputs.get(input)?, step)
     }
 
-    /// Returns the need of `stage` that does `step` for `input`, if there is one.
+    /// Returns the built-in stage in `stage.needs` that does `step` for `input`, if there is one.
     pub fn preparing_need(
         &self,
         stage: &Stage,
@@ -248,6 +248,7 @@ fn share_with(stage: &mut Stage, consumer: &Stage) {
         consumer.resources.constraints.as_deref().cloned().unwrap_or_default();
     stage.resources.constrain(|constraints| {
         constraints.tolerations.extend(consumer_constraints.tolerations);
+        // Keep the labels that both select by, and accept the values of either.
         constraints.labels.retain(|key, values| {
             consumer_constraints
                 .labels

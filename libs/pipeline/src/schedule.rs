@@ -35,7 +35,7 @@ impl Schedule {
         let next_firing =
             |time_ms| schedule.next_after(time_ms).filter(|firing| *firing <= until_ms);
 
-        // Bisecting with the forward search gives both methods the same firings around a
+        // Bisecting with the forward search finds the same firings as `next_after` around a
         // daylight-saving change. `last_firing` is a firing, and there is none in
         // `(end, until_ms]`.
         let mut last_firing = next_firing(after_ms)?;
@@ -65,7 +65,8 @@ impl CompiledSchedule {
     fn next_after(&self, time_ms: u64) -> Option<u64> {
         let start = Timestamp::from_second(i64::try_from(time_ms / 1_000).ok()?).ok()?;
         let start = jiff::ZonedDateTime::new(start, self.zone.clone());
-        let next = self.cron.find_next_occurrence(&start, false).ok()?;
+        let includes_start = false;
+        let next = self.cron.find_next_occurrence(&start, includes_start).ok()?;
         u64::try_from(next.timestamp().as_millisecond()).ok().filter(|next| *next > time_ms)
     }
 }
@@ -95,8 +96,9 @@ pub(crate) fn ever_fires(cron: &Cron) -> bool {
     // The search gives up at croner's last year. The 40 years before it hold every
     // combination of date and weekday.
     let year = i16::try_from(croner::YEAR_UPPER_LIMIT - 40).unwrap_or(2000);
+    let includes_start = true;
     DateTime::new(year, 1, 1, 0, 0, 0, 0)
-        .is_ok_and(|start| cron.find_next_occurrence(&start, true).is_ok())
+        .is_ok_and(|start| cron.find_next_occurrence(&start, includes_start).is_ok())
 }
 
 /// Looks up an IANA time zone.

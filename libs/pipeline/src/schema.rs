@@ -37,7 +37,7 @@ fn allow_extension_keys(schema: &mut Schema) {
 }
 
 /// Defines a struct for each map. A field's key is its name in kebab case, or the text after `as`.
-macro_rules! describe {
+macro_rules! schema_maps {
     (@key $field:ident $key:literal) => { $key };
     (@key $field:ident) => { $crate::schema::key::KebabKey::new(stringify!($field)).as_str() };
     ($($(#[$doc:meta])* struct $name:ident {
@@ -53,7 +53,7 @@ macro_rules! describe {
             }
 
             impl $name {
-                pub(crate) const KEYS: &[&str] = &[$(describe!(@key $field $($key)?)),*];
+                pub(crate) const KEYS: &[&str] = &[$(schema_maps!(@key $field $($key)?)),*];
             }
         )*
 
@@ -63,7 +63,7 @@ macro_rules! describe {
 }
 
 /// Defines an untagged enum for a value that can be written in several forms.
-macro_rules! either {
+macro_rules! schema_alternatives {
     ($($(#[$doc:meta])* enum $name:ident { $($variant:ident($type:ty),)* })*) => {
         $(
             $(#[$doc])*
@@ -76,7 +76,7 @@ macro_rules! either {
 }
 
 /// Defines an enum for a value that is one of a fixed set of keywords.
-macro_rules! words {
+macro_rules! schema_keywords {
     ($($(#[$doc:meta])* enum $name:ident { $($variant:ident,)* })*) => {
         $(
             $(#[$doc])*
@@ -129,7 +129,7 @@ pub(crate) struct Arch(#[schemars(regex(pattern = r"^(x86_64|aarch64|amd64|arm64
 #[expect(dead_code, reason = "only used to generate the schema")]
 pub(crate) struct Version(#[schemars(range(min = 1, max = 2))] u32);
 
-either! {
+schema_alternatives! {
     /// A string or a list of strings.
     enum OneOrMany { One(String), Many(Vec<String>), }
     /// A boolean, number or string.
@@ -168,7 +168,7 @@ either! {
     enum ExcludeOr { One(BTreeMap<String, Scalar>), Many(Vec<BTreeMap<String, Scalar>>), }
 }
 
-words! {
+schema_keywords! {
     enum ParamType { Int, Float, String, Bool, }
     enum From { First, All, }
     enum Launch { None, PerGpu, Torchrun, Accelerate, Deepspeed, Mpi, }
@@ -186,7 +186,7 @@ words! {
     enum Event { RunFailed, GateWaiting, GateRejected, ModelPromoted, RolledBack, Alarm, ApprovalWaiting, }
 }
 
-describe! {
+schema_maps! {
     /// A Runyard pipeline.
     struct File {
         /// The version of the file format: 2, or 1 to keep the behaviour of older files.

@@ -109,6 +109,7 @@ impl Pipeline {
         // Stages are in topological order, so one reverse pass finds all of them.
         for stage in self.stages.iter().rev() {
             if included.contains(&stage.name) {
+                // Only stages that run a command have cached results; gates and deployments do not.
                 included.extend(data_dependencies(stage).into_iter().filter(|dependency| {
                     self.stage(dependency.as_str())
                         .is_some_and(|dependency| dependency.run.is_some())

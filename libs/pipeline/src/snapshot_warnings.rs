@@ -10,7 +10,7 @@ use crate::snapshot_paths::{fresh_paths, unmatched_code_patterns};
 const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".gitignore", ".keep"];
 
 /// Returns warnings for the stages in `selected_stages`, or for all if it is empty. `paths` are the
-/// snapshot's files, and `upgrade_hint` is the command or flag that selects version 2.
+/// snapshot's files, and `upgrade_hint` is the command or flag that selects file format version 2.
 pub fn snapshot_warnings(
     pipeline: &Pipeline,
     selected_stages: &[String],

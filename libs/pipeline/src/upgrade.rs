@@ -1,4 +1,4 @@
-//! The way from version 1 of the file format to version 2: warnings about faults that version 2
+//! Upgrades from version 1 of the file format to version 2: warnings about faults that version 2
 //! fixes, and the rewrite of a file with the list of what changes.
 
 mod changes;

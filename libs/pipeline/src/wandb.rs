@@ -39,7 +39,7 @@ pub struct WandbSweep {
     pub notes: Vec<String>,
 }
 
-/// The messages to the user about a conversion; see the fields of [`WandbSweep`].
+/// The messages to the user about a conversion: the `gaps` and `notes` of [`WandbSweep`].
 #[derive(Debug, Default)]
 struct ConversionRemarks {
     gaps: Vec<String>,
@@ -105,7 +105,10 @@ fn convert(cx: &mut ReadContext<'_>, root: &YamlNode) -> Option<WandbSweep> {
         parameters::respelled(cx.source.text, original_parameters, template.spelling());
     tune.push(entry("parameters", &original_parameters.span, parameters.value.clone()));
     let node = YamlNode { span: root.span.clone(), value: YamlValue::Map(tune.clone()) };
-    let validated_tune = read::read_tune(cx, &node, false, &mut BTreeMap::new())?;
+    // Only `budget` needs GPUs, and W&B has no such key.
+    let has_gpus = false;
+    let mut unused_spans = BTreeMap::new();
+    let validated_tune = read::read_tune(cx, &node, has_gpus, &mut unused_spans)?;
 
     let is_stepped =
         |parameter: &&TuneParameter| matches!(parameter.distribution, Distribution::Uniform { .. });

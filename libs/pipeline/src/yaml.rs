@@ -5,7 +5,7 @@
 //! recurses with about 40 KiB per level in a debug build, so a file with 64 levels would overflow
 //! the stack and abort. Budgets bound the cost of a malicious file: its size is checked before
 //! parsing, and its depth, values and bytes are counted during parsing, including those that
-//! aliases repeat (RELIABILITY A1).
+//! aliases repeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,6 +23,8 @@ pub(crate) const DEPTH_MAX: usize = 64;
 pub(crate) const NODES_MAX: usize = 20_000;
 /// Maximum bytes of text after alias expansion.
 const TEXT_BYTES_MAX: usize = 4 * FILE_BYTES_MAX;
+/// The parser's anchor ID for a node without an anchor.
+const NO_ANCHOR: usize = 0;
 
 /// A YAML value and its byte range in the source.
 #[derive(Debug, Clone)]
@@ -133,7 +135,7 @@ struct TreeSize {
 /// A map or list that is still being parsed.
 struct OpenCollection {
     span: Range<usize>,
-    /// The parser's ID of the collection's anchor, or 0 if it has none.
+    /// The parser's ID of the collection's anchor, or `NO_ANCHOR`.
     anchor: usize,
     /// The size of the tree when this collection started.
     size_before: TreeSize,
@@ -183,16 +185,14 @@ impl YamlTreeBuilder {
             Event::Scalar(text, style, anchor, tag) => {
                 let is_text = is_string_tag(tag.as_deref(), &span)?;
                 let size_before = self.size;
-                self.charge(TreeSize { nodes: 1, bytes: text.len() }, &span)?;
+                self.charge_budget(TreeSize { nodes: 1, bytes: text.len() }, &span)?;
                 let is_plain = style == ScalarStyle::Plain && !is_text;
-                self.add_node(
-                    YamlNode { span, value: scalar(text.into_owned(), is_plain) },
-                    anchor,
-                    size_before,
-                    0,
-                )
+                let node = YamlNode { span, value: scalar(text.into_owned(), is_plain) };
+                let height = 0;
+                self.add_node(node, anchor, size_before, height)
             }
             Event::SequenceStart(_, anchor, tag) => {
+                // For a collection, this only rejects unsupported tags.
                 is_string_tag(tag.as_deref(), &span)?;
                 self.begin_collection(span, anchor, CollectionItems::List(Vec::new()))
             }
@@ -212,7 +212,7 @@ impl YamlTreeBuilder {
         }
     }
 
-    fn charge(&mut self, size: TreeSize, span: &Range<usize>) -> Result<(), YamlError> {
+    fn charge_budget(&mut self, size: TreeSize, span: &Range<usize>) -> Result<(), YamlError> {
         self.size.nodes = self.size.nodes.saturating_add(size.nodes);
         self.size.bytes = self.size.bytes.saturating_add(size.bytes);
         if self.size.nodes > NODES_MAX || self.size.bytes > TEXT_BYTES_MAX {
@@ -232,7 +232,7 @@ impl YamlTreeBuilder {
         }
 
         let size_before = self.size;
-        self.charge(TreeSize { nodes: 1, bytes: 0 }, &span)?;
+        self.charge_budget(TreeSize { nodes: 1, bytes: 0 }, &span)?;
         self.open_collections.push(OpenCollection {
             span,
             anchor,
@@ -274,9 +274,9 @@ impl YamlTreeBuilder {
 
         let size_before = self.size;
         // Charge the budget before copying.
-        self.charge(size, &span)?;
+        self.charge_budget(size, &span)?;
         let node = self.anchors.get(&id).map(|anchored| anchored.node.clone());
-        node.map_or(Ok(()), |node| self.add_node(node, 0, size_before, height))
+        node.map_or(Ok(()), |node| self.add_node(node, NO_ANCHOR, size_before, height))
     }
 
     /// Adds a completed node to the innermost open collection, or makes it the root.
@@ -287,14 +287,14 @@ impl YamlTreeBuilder {
         size_before: TreeSize,
         height: usize,
     ) -> Result<(), YamlError> {
-        if anchor > 0 {
+        if anchor != NO_ANCHOR {
             let size = TreeSize {
                 nodes: self.size.nodes - size_before.nodes,
                 bytes: self.size.bytes - size_before.bytes,
             };
             // The copy stored for the anchor also counts against the budget.
             let span = node.span.clone();
-            self.charge(size, &span)?;
+            self.charge_budget(size, &span)?;
             self.anchors.insert(anchor, AnchoredNode { node: node.clone(), size, height });
         }
 
@@ -361,6 +361,7 @@ fn as_key(node: YamlNode) -> Result<MapKey, YamlError> {
     let span = node.span;
     match node.value {
         YamlValue::Text(text) => {
+            // A quoted `"<<"` has a longer span, and is an ordinary key.
             let is_merge = text == "<<" && span.len() == 2;
             Ok(MapKey { text, span, is_merge })
         }

@@ -12,6 +12,7 @@ pub struct ConstraintError {
 
 impl ConstraintError {
     pub(crate) fn new(kind: &'static str, expected: &'static str, text: &str) -> Self {
-        Self { kind, expected, input: crate::escape_invisible(text, 80) }
+        let max_chars = 80;
+        Self { kind, expected, input: crate::escape_invisible(text, max_chars) }
     }
 }

@@ -22,7 +22,8 @@ pub struct IdError {
 
 impl IdError {
     pub(crate) fn new(kind: &'static str, text: &str) -> Self {
-        let input = crate::escape_invisible(text, 80);
+        let max_chars = 80;
+        let input = crate::escape_invisible(text, max_chars);
         Self { kind, input }
     }
 }
@@ -79,8 +80,8 @@ macro_rules! name {
             pub fn as_str(&self) -> &str { &self.0 }
         }
         impl Ord for $name {
-            /// Compares the strings. Keys with a common prefix usually share its allocation, so
-            /// pointer equality is checked first.
+            /// Compares the strings. The keys of related entities usually share their names'
+            /// allocations, so pointer equality is checked first.
             fn cmp(&self, other: &Self) -> Ordering {
                 if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }
             }
@@ -156,7 +157,7 @@ impl ProjectName {
     }
 }
 
-/// An entity's immutable unique ID, assigned by the proposer.
+/// An entity's immutable unique ID, assigned when the command that creates it is proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Uid(pub ulid::Ulid);

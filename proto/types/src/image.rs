@@ -50,7 +50,8 @@ impl ImageRef {
     /// `docker.io/library/python:latest`. If there is a digest, the tag is dropped.
     pub fn parse(text: &str) -> Result<Self, ImageError> {
         parse(text).map_err(|reason| {
-            let input = crate::escape_invisible(text, 80);
+            let max_chars = 80;
+            let input = crate::escape_invisible(text, max_chars);
             ImageError { input, reason }
         })
     }

@@ -46,7 +46,8 @@ impl FromStr for RunName {
 }
 
 fn malformed(text: &str, kind: &'static str, example: &'static str) -> KeyError {
-    KeyError::Malformed { text: crate::escape_invisible(text, 160), what: kind, example }
+    let max_chars = 160;
+    KeyError::Malformed { text: crate::escape_invisible(text, max_chars), what: kind, example }
 }
 
 /// The entity that a task belongs to.

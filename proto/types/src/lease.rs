@@ -1,5 +1,5 @@
-//! Leases of exclusive stages: how long a stage may run without contact with the cluster, and when
-//! another attempt may start.
+//! Leases of exclusive stages, which never have two attempts running at once: how long such a stage
+//! may run without contact with the cluster, and when another attempt may start.
 
 use crate::DurationMs;
 

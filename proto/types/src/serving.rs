@@ -45,7 +45,8 @@ pub struct WatchSettings {
     pub first_byte: Option<LatencyWatch>,
     pub feedback: Option<FeedbackWatch>,
     pub fields: Vec<FieldWatch>,
-    /// The probability, in thousandths, that any test ever raises an alarm for an equal revision.
+    /// The probability, in thousandths, that any test ever raises an alarm for a revision that
+    /// behaves like its predecessor.
     pub false_alarm_permille: u16,
     pub on_alarm: OnAlarm,
     /// The least time between two alarms of a revision, and between two runs that alarms start.
@@ -108,7 +109,8 @@ impl FieldWatch {
     pub const TOLERANCE_DEFAULT: u16 = 50;
 }
 
-/// What follows an alarm when no warm revision is left to roll back to. Every choice notifies.
+/// What follows an alarm once the previous revision has stopped, so that traffic cannot simply move
+/// back to it. Every choice sends a notification.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnAlarm {

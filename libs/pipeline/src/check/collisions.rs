@@ -105,7 +105,9 @@ fn check_overlaps(
     plural_noun: &str,
     mut paths: Vec<(&str, &Name, Range<usize>)>,
 ) {
-    paths.sort_by(|a, b| a.0.split('/').cmp(b.0.split('/')).then(a.2.start.cmp(&b.2.start)));
+    paths.sort_by(|(a_path, _, a_span), (b_path, _, b_span)| {
+        a_path.split('/').cmp(b_path.split('/')).then(a_span.start.cmp(&b_span.start))
+    });
 
     let mut outer: Option<(&str, &Name, Range<usize>)> = None;
     for (path, name, span) in paths {

@@ -40,7 +40,8 @@ impl CheckInGate<'_> {
         self.stage.check_key_span(self.name, key)
     }
 
-    /// Reports a condition that cannot hold.
+    /// Reports a condition that cannot hold: as an error if that is certain and the check rejects,
+    /// and otherwise as a warning.
     fn report(&self, cx: &mut ReadContext<'_>, key: &'static str, is_certain: bool, reason: &str) {
         if is_certain && self.check.on_fail == OnFail::Reject {
             let message = format!("check `{}` can never pass: {reason}", self.name);
@@ -60,6 +61,7 @@ impl CheckInGate<'_> {
         !self.results.files.is_empty() && self.results.files.iter().all(matches)
     }
 
+    /// Checks `min` and `max` of a metric that is a share, which lies between 0 and 1.
     fn check_share_bounds(&self, cx: &mut ReadContext<'_>) {
         let Check { metric, min, max, .. } = self.check;
         if !is_share(metric) {
@@ -106,7 +108,9 @@ impl CheckInGate<'_> {
     fn warn_perfect_bound(&self, cx: &mut ReadContext<'_>, key: &'static str, example: &str) {
         let has_interval = self.check.stat == "mean" && !self.files_end_with(&[".json"]);
         if has_interval && self.gate.inconclusive != Inconclusive::Allow {
-            self.report(cx, key, false, "no confidence interval can show that a share is perfect");
+            let is_certain = false;
+            let reason = "no confidence interval can show that a share is perfect";
+            self.report(cx, key, is_certain, reason);
             cx.help(format!(
                 "use a bound that enough examples can show, such as `{key}: {example}`"
             ));
@@ -128,19 +132,21 @@ impl CheckInGate<'_> {
 
         let has_bound = self.check.min.is_some() || self.check.max.is_some();
         let has_margin = self.check.margin.is_some();
-        let (reason, is_certain) =
-            if has_bound && let Some(reason) = method_mismatch(method, is_mean, false) {
-                (reason, has_rows)
-            } else if has_margin && let Some(reason) = method_mismatch(method, is_mean, true) {
-                (reason, must_compare)
-            } else {
-                return;
-            };
+        let [bound_mismatch, margin_mismatch] =
+            [false, true].map(|is_margin| method_mismatch(method, is_mean, is_margin));
+        let (reason, is_certain) = if has_bound && let Some(reason) = bound_mismatch {
+            (reason, has_rows)
+        } else if has_margin && let Some(reason) = margin_mismatch {
+            (reason, must_compare)
+        } else {
+            return;
+        };
 
         self.report(cx, "method", is_certain, &format!("`{method}` {reason}"));
         cx.help("remove `method`, so that each condition gets a method that fits it");
     }
 
+    /// Warns of `stat` or `method` on a metric of the whole set of examples, such as F1 or AUC.
     fn check_set_metric_options(&self, cx: &mut ReadContext<'_>) {
         let key = match (self.check.stat.as_str(), &self.check.method) {
             ("mean", None) => return,
@@ -151,7 +157,8 @@ impl CheckInGate<'_> {
         if SetMetric::parse(&self.check.metric).is_some() {
             let metric = excerpt(&self.check.metric);
             let reason = format!("`{metric}` is computed over all examples and takes no `{key}`");
-            self.report(cx, key, false, &reason);
+            let is_certain = false;
+            self.report(cx, key, is_certain, &reason);
             cx.help(format!("remove `{key}`, unless the results have a column named `{metric}`"));
         }
     }
@@ -165,7 +172,8 @@ impl CheckInGate<'_> {
         if self.files_end_with(&["metrics.json"]) && self.results.columns.is_empty() {
             let reason =
                 format!("`{key}` needs one row per example, which a `metrics.json` rarely has");
-            self.report(cx, key, false, &reason);
+            let is_certain = false;
+            self.report(cx, key, is_certain, &reason);
             cx.help(format!("write the rows and list them under `results`, or remove `{key}`"));
         }
     }

@@ -37,14 +37,14 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft, order: &[us
             mask.iter_mut().zip(need_mask).for_each(|(bit, need_bit)| *bit |= need_bit);
         }
 
-        if let Some(run) = &stage.stage.run {
+        if let Some(command) = &stage.stage.run {
             let upstream: Vec<_> = served
                 .iter()
                 .zip(&mask)
                 .filter_map(|(deployment, is_upstream)| is_upstream.then_some(deployment))
                 .collect();
             reject_shared_variable(cx, &upstream);
-            warn_unset_variables(cx, stage, run, &upstream, &served);
+            warn_unset_variables(cx, stage, command, &upstream, &served);
         }
         upstream_masks.insert(stage.stage.name.as_str(), mask);
     }
@@ -90,7 +90,7 @@ fn report_collision(
 fn warn_unset_variables(
     cx: &mut ReadContext<'_>,
     stage: &StageDraft,
-    run: &str,
+    command: &str,
     upstream: &[&ServedDeployment<'_>],
     served: &[ServedDeployment<'_>],
 ) {
@@ -102,7 +102,8 @@ fn warn_unset_variables(
         return;
     }
 
-    let mut unset_variables: BTreeSet<_> = mentioned_variables(run, true)
+    let only_expansions = true;
+    let mut unset_variables: BTreeSet<_> = mentioned_variables(command, only_expansions)
         .filter(|variable| variable.starts_with("RUNYARD_DEPLOYMENT_"))
         .collect();
     for deployment in upstream {
@@ -110,7 +111,7 @@ fn warn_unset_variables(
     }
 
     for variable in unset_variables.into_iter().take(WARNINGS_MAX) {
-        warn_unset(cx, stage, run, variable);
+        warn_unset(cx, stage, command, variable);
         cx.help(
             match (
                 served.iter().find(|deployment| deployment.variable == variable),

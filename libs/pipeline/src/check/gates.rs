@@ -45,6 +45,7 @@ fn check_evaluation_comparable(
     evaluation: &StageDraft,
     against: &Against,
 ) {
+    // With `stored: allow`, the baseline's stored results are used instead of a rerun.
     if against.stored_allow {
         return;
     }
@@ -73,6 +74,7 @@ fn check_evaluation_comparable(
     cx.help("declare exactly one model in that stage: `evaluates: { model: train.model }`");
 }
 
+/// Counts the inputs in the file, including those that failed to parse.
 fn written_input_count(stage: &StageDraft) -> usize {
     stage.spans.keys().filter(|part| matches!(part, StagePart::Input(_))).count()
 }

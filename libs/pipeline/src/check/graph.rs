@@ -1,5 +1,5 @@
 //! Sorts stages topologically and reports dependency cycles. Uses no recursion, because a file may
-//! have thousands of stages (RELIABILITY A2).
+//! have thousands of stages.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

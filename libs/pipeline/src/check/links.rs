@@ -25,9 +25,8 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
                 continue;
             };
 
-            if super::sweeps::check_link(cx, link, target)
-                && let Some(output) = &link.output
-            {
+            let should_check_output = super::sweeps::check_link(cx, link, target);
+            if should_check_output && let Some(output) = &link.output {
                 check_output_declared(cx, target, output, &link.span);
             }
         }

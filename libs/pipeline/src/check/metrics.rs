@@ -34,6 +34,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate) {
     }
 }
 
+/// Returns whether the metric is known to be a proportion between 0 and 1, such as accuracy.
 pub(super) fn is_share(metric: &str) -> bool {
     KnownMetric::of(metric).is_some_and(|properties| properties.is_share)
 }
@@ -125,7 +126,8 @@ fn check_margin_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, margin: f64,
     }
 }
 
-/// Checks the anchor's one margin against every metric that it applies to.
+/// Checks the anchor's one margin against every metric that it applies to. The anchor is a fixed
+/// model that a gate compares with in addition to the champion.
 fn check_anchor_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, anchor: &Anchor, gate: &Gate) {
     let margin_checks = gate.checks.values().filter(|check| check.margin.is_some());
     let mut metrics = margin_checks.map(|check| check.metric.as_str());

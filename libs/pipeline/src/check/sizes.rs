@@ -1,4 +1,4 @@
-//! Enforces the task limits per stage and per run before any matrix is expanded (RELIABILITY A3).
+//! Enforces the task limits per stage and per run before any matrix is expanded.
 
 use crate::codes::Code;
 use crate::matrix::{MatrixError, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand, points_before_exclude};
@@ -9,6 +9,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let mut largest_stage = None;
     for stage in &draft.stages {
         let tasks = match &stage.stage.matrix {
+            // A sweep has a task for each trial and for each confirmation run of the best trial.
             None => Some(
                 stage.stage.tune.as_ref().map_or(1, |tune| u64::from(tune.trials + tune.confirm)),
             ),

@@ -98,7 +98,9 @@ impl<'s> ParameterUsage<'s> {
         }
 
         // Also count mentions without `$`, such as `os.environ["RUNYARD_PARAM_LR"]`.
-        let variables = mentioned_variables(stage.command().unwrap_or_default(), false).collect();
+        let only_expansions = false;
+        let command = stage.command().unwrap_or_default();
+        let variables = mentioned_variables(command, only_expansions).collect();
         Self { has_args: stage.args.is_some(), in_expressions, variables }
     }
 
@@ -124,14 +126,17 @@ fn param_name(reference: &Reference) -> Option<String> {
 
 /// Returns the `RUNYARD_…` words in a command. If `only_expansions` is set, returns only those
 /// preceded by `$` or `${`.
-pub(super) fn mentioned_variables(run: &str, only_expansions: bool) -> impl Iterator<Item = &str> {
-    run.match_indices("RUNYARD_").filter_map(move |(offset, _)| {
-        let before = &run[..offset];
+pub(super) fn mentioned_variables(
+    command: &str,
+    only_expansions: bool,
+) -> impl Iterator<Item = &str> {
+    command.match_indices("RUNYARD_").filter_map(move |(offset, _)| {
+        let before = &command[..offset];
         if only_expansions && !before.ends_with('$') && !before.ends_with("${") {
             return None;
         }
 
-        let word = &run[offset..];
+        let word = &command[offset..];
         let end = word.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         Some(&word[..end.unwrap_or(word.len())])
     })
@@ -143,7 +148,7 @@ fn warn_unknown_variables(
     param_variables: &[String],
     hyperparameters: &BTreeMap<String, (&StageName, &Name)>,
 ) {
-    let Some(run) = stage.stage.command() else { return };
+    let Some(command) = stage.stage.command() else { return };
 
     let stage_variables = stage.spans.keys().filter_map(|part| match part {
         StagePart::Input(name) => Some(input_variable(name)),
@@ -155,7 +160,8 @@ fn warn_unknown_variables(
         stage_variables.chain(param_variables.iter().cloned()).collect();
 
     let mut already_warned = BTreeSet::new();
-    for word in mentioned_variables(run, true) {
+    let only_expansions = true;
+    for word in mentioned_variables(command, only_expansions) {
         let needs_declaration = ["RUNYARD_INPUT_", "RUNYARD_PARAM_", "RUNYARD_MATRIX_"]
             .iter()
             .any(|prefix| word.starts_with(prefix));
@@ -163,7 +169,7 @@ fn warn_unknown_variables(
             continue;
         }
 
-        warn_unset(cx, stage, run, word);
+        warn_unset(cx, stage, command, word);
         if let Some((sweep, name)) = hyperparameters.get(word) {
             cx.help(format!(
                 "only the trials of `{sweep}` have it; set a variable to `${{{{ {sweep}.best.params.{name} }}}}` \
@@ -183,10 +189,11 @@ fn warn_unknown_variables(
     }
 }
 
-/// Warns that the variable `word`, which the stage's command `run` reads, will not be set.
-pub(super) fn warn_unset(cx: &mut ReadContext<'_>, stage: &StageDraft, run: &str, word: &str) {
+/// Warns that the variable `word`, which the stage's `command` reads, will not be set.
+pub(super) fn warn_unset(cx: &mut ReadContext<'_>, stage: &StageDraft, command: &str, word: &str) {
     let message = format!("`${word}` will not be set in `{}`", stage.stage.name);
-    let offset = run.find(word).unwrap_or(0);
-    let span = cx.inner_span(&stage.span_of(&StagePart::Run), run, &(offset..offset + word.len()));
+    let offset = command.find(word).unwrap_or(0);
+    let span =
+        cx.inner_span(&stage.span_of(&StagePart::Run), command, &(offset..offset + word.len()));
     cx.warn(Code::UnknownVariable, &span, message);
 }

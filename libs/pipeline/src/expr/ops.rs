@@ -118,24 +118,27 @@ fn arithmetic(op: BinaryOp, left: Value, right: Value) -> Result<Value, OpError>
             result.map(Value::Int).ok_or_else(|| arithmetic_error(op, b == 0))
         }
         (left, right) => {
-            let kinds = (left.kind(), right.kind());
+            let mismatch = || type_mismatch(op, left.kind(), right.kind());
             let (Some(a), Some(b)) = (as_float(&left), as_float(&right)) else {
-                return Err(type_mismatch(op, kinds.0, kinds.1));
+                return Err(mismatch());
             };
 
+            let right_is_zero = b == 0.0;
             let result = match op {
                 BinaryOp::Add => a + b,
                 BinaryOp::Subtract => a - b,
                 BinaryOp::Multiply => a * b,
-                BinaryOp::Divide if b == 0.0 => return Err(arithmetic_error(op, true)),
+                BinaryOp::Divide if right_is_zero => {
+                    return Err(arithmetic_error(op, right_is_zero));
+                }
                 BinaryOp::Divide => a / b,
-                _ => return Err(type_mismatch(op, kinds.0, kinds.1)),
+                _ => return Err(mismatch()),
             };
 
             // A metric may be NaN or infinite, but a non-finite result from finite operands is an
             // overflow error.
             if !result.is_finite() && a.is_finite() && b.is_finite() {
-                return Err(arithmetic_error(op, false));
+                return Err(arithmetic_error(op, right_is_zero));
             }
             Ok(Value::Float(result))
         }

@@ -24,7 +24,7 @@ pub(super) fn parse(source: &str) -> Result<Ast, ExprError> {
         depth: 0,
         ast: Ast::default(),
     };
-    parser.expression(0)?;
+    parser.expression(MIN_POWER)?;
 
     match parser.tokens.get(parser.position) {
         None => Ok(parser.ast),
@@ -46,9 +46,12 @@ struct Parser {
     ast: Ast,
 }
 
+/// The binding power below that of every operator, for parsing a complete expression.
+const MIN_POWER: u8 = 0;
 /// The binding power of `? :`, which has the lowest precedence.
 const CONDITIONAL_POWER: u8 = 1;
 
+/// Returns the binary operator that `token` stands for, and its binding power.
 fn operator(token: &Token) -> Option<(BinaryOp, u8)> {
     Some(match token {
         Token::Symbol("||") => (BinaryOp::Or, 2),
@@ -77,6 +80,12 @@ impl Parser {
     /// Returns the span of the next token, or an empty span at the end of the source.
     fn next_span(&self) -> Range<usize> {
         self.tokens.get(self.position).map_or(self.end..self.end, |(_, span)| span.clone())
+    }
+
+    /// Returns the byte offset at which the last consumed token ends.
+    fn consumed_end(&self) -> usize {
+        let (_, span) = &self.tokens[self.position - 1];
+        span.end
     }
 
     fn eat(&mut self, symbol: &str) -> bool {
@@ -123,9 +132,9 @@ impl Parser {
         }
 
         if power < CONDITIONAL_POWER && self.eat("?") {
-            let if_true = self.nested(|parser| parser.expression(0))?;
+            let if_true = self.nested(|parser| parser.expression(MIN_POWER))?;
             self.expect(":")?;
-            let if_false = self.nested(|parser| parser.expression(0))?;
+            let if_false = self.nested(|parser| parser.expression(MIN_POWER))?;
             let span = self.ast.span(left).start..self.ast.span(if_false).end;
             left = self
                 .ast
@@ -155,9 +164,9 @@ impl Parser {
         loop {
             let start = self.ast.span(value).start;
             if self.eat("[") {
-                let index = self.nested(|parser| parser.expression(0))?;
+                let index = self.nested(|parser| parser.expression(MIN_POWER))?;
                 self.expect("]")?;
-                let end = self.tokens[self.position - 1].1.end;
+                let end = self.consumed_end();
                 value = self.ast.push(ExprNode::Index(value, index), start..end)?;
             } else if self.eat(".") {
                 let (name, span) = self.word("a method")?;
@@ -194,13 +203,13 @@ impl Parser {
             Token::Float(value) => Value::Float(value),
             Token::Text(value) => Value::String(value),
             Token::Symbol("(") => {
-                let inner = self.nested(|parser| parser.expression(0))?;
+                let inner = self.nested(|parser| parser.expression(MIN_POWER))?;
                 self.expect(")")?;
                 return Ok(inner);
             }
             Token::Symbol("[") => {
                 let items = self.list("]")?;
-                let end = self.tokens[self.position - 1].1.end;
+                let end = self.consumed_end();
                 return self.ast.push(ExprNode::List(items), span.start..end);
             }
             Token::Symbol(_) => return Err(syntax_error(span, "expected a value")),
@@ -222,7 +231,7 @@ impl Parser {
         }
 
         loop {
-            items.push(self.nested(|parser| parser.expression(0))?);
+            items.push(self.nested(|parser| parser.expression(MIN_POWER))?);
             if self.eat(close) {
                 return Ok(items);
             }
@@ -244,7 +253,7 @@ impl Parser {
         };
 
         self.expect(")")?;
-        let end = self.tokens[self.position - 1].1.end;
+        let end = self.consumed_end();
         self.ast.push(node, span.start..end)
     }
 
@@ -267,7 +276,7 @@ impl Parser {
             return Err(syntax_error(name_span, message));
         }
 
-        let end = self.tokens[self.position - 1].1.end;
+        let end = self.consumed_end();
         self.ast.push(ExprNode::Call(function, arguments), start..end)
     }
 
@@ -284,7 +293,7 @@ impl Parser {
                 let stage = if root == "stages" { self.member("stages[\"train\"]")? } else { root };
                 let example = "train.metrics[\"acc\"]";
                 let field = self.member(if is_trigger { "trigger.kind" } else { example })?;
-                let field_end = self.tokens[self.position - 1].1.end;
+                let field_end = self.consumed_end();
 
                 match field.as_str() {
                     "metrics" => Reference::Metric { stage, name: self.member(example)? },
@@ -309,7 +318,7 @@ impl Parser {
             }
         };
 
-        let end = self.tokens[self.position - 1].1.end;
+        let end = self.consumed_end();
         self.ast.push(ExprNode::Name(reference), span.start..end)
     }
 
@@ -322,12 +331,12 @@ impl Parser {
             field => {
                 let message =
                     format!("`best` has no field `{field}`; expected `value` or `params`");
-                Err(syntax_error(start..self.tokens[self.position - 1].1.end, message))
+                Err(syntax_error(start..self.consumed_end(), message))
             }
         }
     }
 
-    /// Parses a member access: `.name` or `["name"]`.
+    /// Parses a member access: `.name` or `["name"]`. `example` is shown in the error message.
     fn member(&mut self, example: &str) -> Result<String, ExprError> {
         if self.eat(".") {
             return self.word("a name").map(|(word, _)| word);

@@ -1,5 +1,5 @@
 //! String templates containing `${{ expressions }}`. An expression's result is inserted verbatim
-//! and never expanded again (RELIABILITY A4).
+//! and never expanded again.
 
 use std::ops::Range;
 

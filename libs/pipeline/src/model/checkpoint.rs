@@ -50,7 +50,7 @@ fn collect_all() -> Collect {
     Collect::All
 }
 
-/// A signal that asks a stage to save a checkpoint and exit.
+/// A Unix signal that gives a stage notice to save a checkpoint and exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Notice {

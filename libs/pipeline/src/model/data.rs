@@ -51,7 +51,7 @@ pub enum Source {
     /// An absolute host path, mounted read-only. The node must allow it.
     Mount {
         path: String,
-        /// Whether the content key hashes the file contents instead of a listing of paths, sizes
+        /// Whether the cache key hashes the file contents instead of a listing of paths, sizes
         /// and mtimes.
         #[serde(default)]
         digest: bool,

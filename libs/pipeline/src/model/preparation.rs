@@ -13,7 +13,8 @@ use crate::model::Input;
 pub enum PreparationStep {
     /// Lists the current contents of a remote source in a manifest.
     Pin,
-    /// Compares the data of an in-place dataset version with its manifest.
+    /// Compares the data of a dataset version that was registered in place, without a copy in the
+    /// blob store, with its manifest.
     Verify,
     /// Copies the files of a manifest into the blob store.
     Fetch,
@@ -37,10 +38,11 @@ impl PreparationStep {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Preparation {
     pub step: PreparationStep,
-    /// The input without its `at`, and with its checks only in a [`PreparationStep::Check`].
+    /// The input without its workspace path (`at`). It has its checks only in a
+    /// [`PreparationStep::Check`].
     pub input: Input,
-    /// Whether the stage serves only deselected stages, and so may take its last result instead of
-    /// contacting the source.
+    /// Whether the stage serves only stages that the user left out of the run, and so may take its
+    /// last result instead of contacting the source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reuses_result: bool,
     /// The result to restore, in a run that reproduces another.
@@ -53,6 +55,7 @@ pub struct Preparation {
 pub struct RecordedPreparation {
     /// The stage's output, if it has one.
     pub output: Option<RecordedOutput>,
+    /// The `KEY=VALUE` results of the stage, such as [`Preparation::PIN_VALUE`].
     pub values: BTreeMap<String, String>,
 }
 
@@ -69,7 +72,7 @@ impl Preparation {
     pub const MANIFEST: &str = "manifest";
     /// The name and path of a fetch stage's output, and of the input of a check stage.
     pub const FILES: &str = "files";
-    /// The value in which a pin stage identifies what it found, such as a commit or an ETag.
+    /// The key under which a pin stage reports what it found, such as a commit or an ETag.
     pub const PIN_VALUE: &str = "pin";
 
     /// Returns whether a name in a stage's `needs` is that of a built-in stage. The stage names in

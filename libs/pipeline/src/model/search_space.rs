@@ -21,7 +21,7 @@ pub struct TuneParameter {
     /// Whether all values are booleans, so that `args: flags` passes `--name` or nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_switch: bool,
-    /// A trial has this hyperparameter only if each of these has one of the listed values.
+    /// A trial has this hyperparameter only if each one named here has one of its listed values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub when: BTreeMap<Name, Vec<String>>,
 }
@@ -131,6 +131,7 @@ impl Distribution {
         };
 
         let value = parse_number(text).filter(|value| (min..=max).contains(value))?;
+        // Adding 0.0 turns -0 into 0.
         let Some(step) = step else { return Some(ParamValue::Float(value + 0.0).to_string()) };
         let index = (value / step).round();
         ((value / step - index).abs() < 1e-6).then(|| format_multiple(index, step))

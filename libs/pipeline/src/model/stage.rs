@@ -84,9 +84,9 @@ pub struct Stage {
     /// The timeout for one attempt.
     #[serde(default)]
     pub timeout: Option<DurationMs>,
-    /// Whether to reuse an earlier result with the same content key.
+    /// Whether to reuse an earlier result with the same cache key.
     pub cache: bool,
-    /// Glob patterns for the snapshot files that count towards the content key. If empty, all files
+    /// Glob patterns for the snapshot files that count towards the cache key. If empty, all files
     /// count.
     #[serde(default)]
     pub code: Vec<String>,

@@ -57,17 +57,20 @@ fn read_input(
     links: &mut Vec<StageLink>,
 ) -> Option<Input> {
     if !matches!(node.value, YamlValue::Map(_)) {
-        return read_source(cx, node, false, None, links).map(Input::new);
+        let hashes_mount_contents = false;
+        let sha256 = None;
+        return read_source(cx, node, hashes_mount_contents, sha256, links).map(Input::new);
     }
 
     let fields = cx.fields(node, &INPUT)?;
-    let digest = fields.get("digest").and_then(|node| cx.boolean(node, "`digest`"));
+    let hashes_mount_contents = fields.get("digest").and_then(|node| cx.boolean(node, "`digest`"));
     let workspace_path = fields.get("at").and_then(|node| cx.path(node, "`at`"));
     let include = fields.get("include").map(|node| read_file_patterns(cx, node, "`include`"));
     let checks = fields.get("checks").map(|node| read_checks(cx, node));
     let sha256 = fields.get("sha256").and_then(|node| cx.non_blank(node, "`sha256`"));
     let source_node = fields.require(cx, "from")?;
-    let source = read_source(cx, source_node, digest.unwrap_or(false), sha256, links)?;
+    let source =
+        read_source(cx, source_node, hashes_mount_contents.unwrap_or(false), sha256, links)?;
 
     if let Some(entry) = fields.entry("digest")
         && !matches!(source, Source::Mount { .. })
@@ -102,7 +105,7 @@ fn read_input(
 fn read_source(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
-    digest: bool,
+    hashes_mount_contents: bool,
     sha256: Option<&str>,
     links: &mut Vec<StageLink>,
 ) -> Option<Source> {
@@ -139,7 +142,7 @@ fn read_source(
     }
     if let Some(path) = text.strip_prefix("mount:") {
         let path = checked_path(cx, node, path, host_path)?;
-        return Some(Source::Mount { path, digest });
+        return Some(Source::Mount { path, digest: hashes_mount_contents });
     }
     if let Some(model) = text.strip_prefix("model://") {
         return read_model_ref(cx, node, model).map(Source::Model);

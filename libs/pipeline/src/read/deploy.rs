@@ -46,7 +46,7 @@ pub(crate) fn read_deploy(
     };
 
     let has_image = draft.stage.image.is_some();
-    let run = match (fields.get("run"), &preset) {
+    let command = match (fields.get("run"), &preset) {
         (None, Some(preset)) => Some(preset.run.clone()),
         // Use the image's default command.
         (None, None) if has_image => Some(String::new()),
@@ -87,6 +87,8 @@ pub(crate) fn read_deploy(
         reject_keys(cx, fields, &keys, "with `protocol: none`, which takes no requests");
     }
 
+    // A rollout of one plain canary step is stored in `canary`, as release 0.1.0 did, and any other
+    // in `steps`.
     let canary = rollout.single_canary();
     let options = ServingOptions {
         steps: if canary.is_some() { Vec::new() } else { rollout.steps },
@@ -99,7 +101,7 @@ pub(crate) fn read_deploy(
     Some(Deploy {
         name: name?,
         model: model?,
-        run: run?,
+        run: command?,
         port,
         ready: readiness.probe,
         replicas,

@@ -167,7 +167,8 @@ fn read_model(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ModelRef> {
     read_model_ref(cx, node, text)
 }
 
-/// Parses `anchor:`. The gate's checks must already be in `draft`.
+/// Parses `anchor:`, a fixed model to compare with in addition to the baseline. The gate's checks
+/// must already be in `draft`.
 fn read_anchor(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,

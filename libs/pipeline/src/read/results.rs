@@ -51,7 +51,7 @@ pub(crate) fn read_results(cx: &mut ReadContext<'_>, node: &YamlNode) -> Results
     results
 }
 
-/// Parses `columns:`, which maps roles to the names that the files use.
+/// Parses `columns:`, which maps roles such as `y_true` to the column names that the files use.
 fn read_columns(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<String, String> {
     let mut columns = BTreeMap::new();
     let is_role = |text: &str| COLUMNS.keys.contains(&text);

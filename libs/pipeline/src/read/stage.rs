@@ -380,8 +380,7 @@ fn read_run(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
     draft.stage.run = read_command_text(cx, node, "`run`");
 }
 
-/// Parses a shell command and rejects `${{ }}`: values are never substituted into shell code
-/// (RELIABILITY A4).
+/// Parses a shell command and rejects `${{ }}`: values are never substituted into shell code.
 pub(crate) fn read_command_text(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,

@@ -12,7 +12,7 @@ use crate::yaml::YamlNode;
 /// Maximum number of trials in one reference.
 const TOP_MAX: u32 = 100;
 
-/// Returns whether `text` is meant as such a reference. No name contains a parenthesis.
+/// Returns whether `text` is meant as a `top(N)` reference. No name contains a parenthesis.
 pub(super) fn is_top_trials(text: &str) -> bool {
     text.contains(".top(")
 }

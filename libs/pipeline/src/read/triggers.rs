@@ -132,6 +132,7 @@ fn read_pull_request(
     })
 }
 
+/// Parses `start:` and `label:`, the condition under which a pull request's run starts.
 fn read_start(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<Start> {
     let by_label = Start::Label(DEFAULT_LABEL.to_owned());
     let choices = [("always", &Start::Always), ("label", &by_label), ("comment", &Start::Comment)];

@@ -23,7 +23,7 @@ use crate::yaml::{YamlNode, YamlValue};
 
 /// The default of `parallel`.
 const PARALLEL_DEFAULT: u32 = 4;
-/// Maximum number of confirmation runs.
+/// Maximum number of confirmation runs, which repeat the best trial with fresh seeds.
 const CONFIRM_MAX: u32 = 100;
 /// Maximum budget, in GPU-hours.
 const GPU_HOURS_MAX: f64 = 1e9;
@@ -45,9 +45,10 @@ pub(super) fn read_sweep(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft:
 
     const EVALUATE_HELP: &str = "evaluate the best trial in a later stage: `evaluates: { model: \
                             SWEEP.best.model }`";
+    let is_exclusive = draft.stage.lease.is_some();
     for (key, is_conflict, help) in [
         ("matrix", true, "list the axes under `parameters`, and set `method: grid`"),
-        ("exclusive", draft.stage.lease.is_some(), "do the external writes in a later stage"),
+        ("exclusive", is_exclusive, "do the external writes in a later stage"),
         ("evaluates", true, EVALUATE_HELP),
         ("results", true, EVALUATE_HELP),
     ] {

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 
 use super::{Amount, From, OneOrMany};
 
-either! {
+schema_alternatives! {
     /// One check or a list of up to 100.
     enum DataChecks { One(DataCheck), Many(Vec<DataCheck>), }
     /// A list of names, or a map from names to types.
@@ -15,11 +15,11 @@ either! {
     enum RangeOr { Ends(Vec<f64>), Range(Range), }
 }
 
-words! {
+schema_keywords! {
     enum ColumnType { Int, Float, Bool, String, Timestamp, Binary, List, Struct, Any, }
 }
 
-describe! {
+schema_maps! {
     struct Input {
         /// The source: `stage.output`, `file:PATH`, `mount:/PATH`, `dataset://NAME@VERSION`,
         /// `model://NAME@ALIAS`, `s3://BUCKET/KEY`, `https://…` or `hf://ORG/NAME@REVISION`. For a

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 
 use super::{Duration, NameText, OneOrMany, Role};
 
-either! {
+schema_alternatives! {
     /// The HTTP path of the readiness probe, or a map.
     enum ReadyOr { Path(String), Ready(Ready), }
     enum ReplicasOr { Count(u32), Range(Replicas), }
@@ -16,14 +16,14 @@ either! {
     enum Fields { One(FieldOr), Many(Vec<FieldOr>), }
 }
 
-words! {
+schema_keywords! {
     enum Preset { Vllm, Mlflow, Triton, }
     enum Protocol { Http, Grpc, None, }
     enum Strategy { Canary, BlueGreen, Shadow, }
     enum OnAlarm { Notify, Rollback, Run, }
 }
 
-describe! {
+schema_maps! {
     struct Deploy {
         /// The name of the deployment to create or update.
         name: NameText,

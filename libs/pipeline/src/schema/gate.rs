@@ -6,14 +6,14 @@ use schemars::JsonSchema;
 
 use super::{Amount, OneOrMany};
 
-either! {
+schema_alternatives! {
     /// Glob patterns for the results files, or a map.
     enum ResultsOr { Files(OneOrMany), Results(Box<Results>), }
     /// A model such as `digits@champion`, or a map.
     enum AgainstOr { Model(String), Against(Against), }
 }
 
-words! {
+schema_keywords! {
     enum IfNone { Absolute, Block, }
     enum Stored { Allow, }
     enum Goal { Max, Min, }
@@ -22,7 +22,7 @@ words! {
     enum Inconclusive { Block, Ask, Allow, }
 }
 
-describe! {
+schema_maps! {
     struct Results {
         /// Glob patterns for the result files (CSV, TSV, JSON, JSON Lines or Parquet), relative to
         /// the working directory. Default: the files in `$RUNYARD_RESULTS`.

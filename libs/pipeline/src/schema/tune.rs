@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde_json::Value;
 
-either! {
+schema_alternatives! {
     /// A finite number, with or without quotes.
     enum Number { Plain(f64), Quoted(String), }
     /// The name of a rule, or a map.
@@ -16,7 +16,7 @@ either! {
     enum Priors { One(Prior), Many(Vec<Prior>), }
 }
 
-words! {
+schema_keywords! {
     enum TuneMethod { Tpe, Bayes, Random, Sobol, Grid, }
     enum TuneGoal { Min, Max, Minimize, Maximize, }
     enum EarlyStopType { Asha, Median, }
@@ -46,7 +46,7 @@ enum Distribution {
     QBeta,
 }
 
-describe! {
+schema_maps! {
     /// A hyperparameter sweep, which runs the stage once for each trial.
     struct Tune {
         /// How points are chosen. `bayes` is another name for `tpe`. Default: `tpe`.

@@ -56,7 +56,7 @@ type DecidingProgram = Result<Option<Range<usize>>, UnsupportedScript>;
 struct FailureFinder<'t> {
     rest: &'t [ShellToken],
     depth: usize,
-    /// Whether the script has chosen for itself with `set -e` or `set +e`.
+    /// Whether the script sets its own policy for failures, with `set -e` or `set +e`.
     sets_errexit: bool,
     sets_pipefail: bool,
     failures: Vec<IgnoredFailure>,

@@ -25,6 +25,7 @@ pub struct StageChange {
 #[serde(rename_all = "snake_case")]
 pub enum ChangeTopic {
     Shell,
+    /// The snapshot's files at the stage's output, results and checkpoint paths are left out.
     FreshPaths,
     Args,
     GpuNumbers,
@@ -36,19 +37,21 @@ pub enum ChangeTopic {
 pub(super) fn stage_changes(pipeline: &Pipeline) -> Vec<StageChange> {
     let mut changes = Vec::new();
     for stage in &pipeline.stages {
-        let Some(run) = stage.command() else { continue };
+        let Some(command) = stage.command() else { continue };
         let mut add_change = |topic, message: String| {
             changes.push(StageChange { stage: stage.name.clone(), topic, message });
         };
 
-        for message in shell_changes(stage, run) {
+        for message in shell_changes(stage, command) {
             add_change(ChangeTopic::Shell, message);
         }
 
-        let paths = fresh_paths(stage);
-        if !paths.is_empty() {
-            let message =
-                format!("it starts without the snapshot's files at {}", format_names(&paths));
+        let written_paths = fresh_paths(stage);
+        if !written_paths.is_empty() {
+            let message = format!(
+                "it starts without the snapshot's files at {}",
+                format_names(&written_paths)
+            );
             add_change(ChangeTopic::FreshPaths, message);
         }
 
@@ -97,19 +100,19 @@ pub(super) fn stage_changes(pipeline: &Pipeline) -> Vec<StageChange> {
     changes
 }
 
-fn shell_changes(stage: &Stage, run: &str) -> Vec<String> {
+fn shell_changes(stage: &Stage, command: &str) -> Vec<String> {
     // An image's own command runs without a shell.
-    if run.is_empty() {
+    if command.is_empty() {
         return Vec::new();
     }
-    if let Some(interpreter) = stage.shell.as_deref().or(shebang(run)) {
+    if let Some(interpreter) = stage.shell.as_deref().or(shebang(command)) {
         return vec![format!("it runs with `{}`, not `/bin/sh -c`", excerpt(interpreter))];
     }
 
     let mut changes = vec!["it runs with `bash -eo pipefail`, not `/bin/sh -c`".to_owned()];
     let mut programs = Vec::new();
-    for failure in ignored_failures(run) {
-        let program = run[failure.program].to_owned();
+    for failure in ignored_failures(command) {
+        let program = command[failure.program].to_owned();
         if programs.len() <= NAMES_SHOWN_MAX && !programs.contains(&program) {
             programs.push(program);
         }
@@ -121,7 +124,7 @@ fn shell_changes(stage: &Stage, run: &str) -> Vec<String> {
         ));
     }
 
-    if has_pipe(run) {
+    if has_pipe(command) {
         changes.push(
             "a pipe also fails if its reader exits before its writer, as `head` can".to_owned(),
         );

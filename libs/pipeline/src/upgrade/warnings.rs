@@ -49,44 +49,44 @@ pub fn version_1_warnings(
 }
 
 fn warn_shell(cx: &mut ReadContext<'_>, stage: &StageDraft) {
-    let Some(run) = stage.stage.command() else { return };
+    let Some(command) = stage.stage.command() else { return };
     let name = &stage.stage.name;
     let span = stage.span_of(&StagePart::Run);
 
     let is_plain_sh = |line: &str| interpreter_name(line) == "sh" && !line.contains(" -");
-    if shebang(run).is_some_and(|line| !is_plain_sh(line)) {
+    if shebang(command).is_some_and(|line| !is_plain_sh(line)) {
         let message = format!("stage `{name}` runs with /bin/sh, because version 1 ignores `#!`");
-        let span = cx.inner_line_span(&span, run, &(0..run.len()));
+        let span = cx.inner_line_span(&span, command, &(0..command.len()));
         cx.warn(Code::ShebangIgnored, &span, message);
         cx.help("version 2 runs the interpreter that the line names");
         return;
     }
 
-    let Some(failure) = ignored_failures(run).into_iter().next() else { return };
-    let program = excerpt(&run[failure.program.clone()]);
+    let Some(failure) = ignored_failures(command).into_iter().next() else { return };
+    let program = excerpt(&command[failure.program.clone()]);
     let (reason, help) = if failure.is_piped {
         ("its pipe has no `pipefail`", "version 2 runs commands with `bash -eo pipefail`")
     } else {
         ("its script has no `set -e`", "begin the script with `set -e`, as version 2 does")
     };
     let message = format!("stage `{name}` can succeed although `{program}` fails: {reason}");
-    let span = cx.inner_line_span(&span, run, &failure.program);
+    let span = cx.inner_line_span(&span, command, &failure.program);
     cx.warn(Code::FailureIgnored, &span, message);
     cx.help(help);
 }
 
 fn warn_args(cx: &mut ReadContext<'_>, draft: &PipelineDraft, stage: &StageDraft) {
-    let (Some(args), Some(run)) = (stage.stage.args, &stage.stage.run) else { return };
+    let (Some(args), Some(command)) = (stage.stage.args, &stage.stage.run) else { return };
     let name = &stage.stage.name;
 
     if !draft.params.is_empty()
-        && let Some(obstacle) = args_obstacle(run)
+        && let Some(obstacle) = args_obstacle(command)
     {
         let message = format!(
             "`args` may not reach the program of stage `{name}`, whose command has {}",
             obstacle.description
         );
-        let span = cx.inner_line_span(&stage.span_of(&StagePart::Run), run, &obstacle.span);
+        let span = cx.inner_line_span(&stage.span_of(&StagePart::Run), command, &obstacle.span);
         cx.warn(Code::ArgsMayBeLost, &span, message);
         cx.help("make `run` a single command with nothing after it, as version 2 requires");
     }

@@ -155,14 +155,14 @@ impl CommandTemplate {
             );
         }
 
-        let mut run: Vec<String> = Vec::new();
+        let mut pieces: Vec<String> = Vec::new();
         let mut follows_word = false;
         for (index, part) in self.0.iter().enumerate() {
-            match (part, run.last_mut()) {
+            match (part, pieces.last_mut()) {
                 (CommandPart::Word(word), Some(last_piece)) if follows_word => {
                     *last_piece += &format!(" {word}")
                 }
-                (CommandPart::Word(word), _) => run.push(word.clone()),
+                (CommandPart::Word(word), _) => pieces.push(word.clone()),
                 (CommandPart::Args(args), _) => {
                     let is_only_and_last = macros.len() == 1 && index + 1 == self.0.len();
                     let equivalent_args = match args {
@@ -172,25 +172,25 @@ impl CommandTemplate {
                     };
                     if is_only_and_last
                         && equivalent_args.is_some()
-                        && matches!(run.as_slice(), [words] if args_obstacle(words).is_none())
+                        && matches!(pieces.as_slice(), [words] if args_obstacle(words).is_none())
                     {
-                        return (run, equivalent_args);
+                        return (pieces, equivalent_args);
                     }
-                    expand_macro(*args, tune, declarations, &mut run, remarks);
+                    expand_macro(*args, tune, declarations, &mut pieces, remarks);
                 }
             }
             follows_word = matches!(part, CommandPart::Word(_));
         }
-        (run, None)
+        (pieces, None)
     }
 }
 
-/// Adds the arguments that a macro stands for to `run`.
+/// Adds the arguments that a macro stands for to `pieces`.
 fn expand_macro(
     args: ArgsMacro,
     tune: &Tune,
     declarations: &[(String, &YamlNode)],
-    run: &mut Vec<String>,
+    pieces: &mut Vec<String>,
     remarks: &mut ConversionRemarks,
 ) {
     if matches!(args, ArgsMacro::Json | ArgsMacro::JsonFile) {
@@ -201,10 +201,10 @@ fn expand_macro(
             .collect();
         let json = format!("\"{{{}}}\"", fields.join(", "));
         if args == ArgsMacro::Json {
-            run.push(json);
+            pieces.push(json);
         } else {
-            run.insert(0, format!("printf %s {json} > {JSON_FILE} &&"));
-            run.push(JSON_FILE.to_owned());
+            pieces.insert(0, format!("printf %s {json} > {JSON_FILE} &&"));
+            pieces.push(JSON_FILE.to_owned());
         }
         return;
     }
@@ -222,7 +222,7 @@ fn expand_macro(
             ));
         }
 
-        run.push(match args {
+        pieces.push(match args {
             ArgsMacro::NoBooleanFlags if parameter.is_switch => {
                 format!("$(test {value} = false || echo --{name})")
             }

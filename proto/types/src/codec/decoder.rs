@@ -12,9 +12,9 @@ use serde::{Deserialize as _, Deserializer, forward_to_deserialize_any};
 
 use super::tokens::{Result, SyntaxError, Token, Tokens};
 
-/// Maximum nesting depth of lists and maps. An expression's value has up to 32 levels, each nesting
-/// twice, and starts about twenty deep. Thread stacks are large enough for this limit but not for
-/// much more.
+/// Maximum nesting depth of lists and maps. The value of a pipeline expression has up to 32 levels,
+/// each encoded as two, and starts about twenty deep in its message. Thread stacks are large enough
+/// for this limit but not for much more.
 const DEPTH_MAX: usize = 256;
 
 pub(super) struct Decoder<'de> {

@@ -61,16 +61,16 @@ pub(super) fn read_preset(
 
 fn vllm(name: &DeploymentName, stage: &Stage) -> PresetDefaults {
     // A deployment's name has no character that is special to a shell.
-    let mut run = format!(
+    let mut command = format!(
         r#"vllm serve "$RUNYARD_MODEL" --host "$HOST" --port "$PORT" --served-model-name {name}"#
     );
     let gpus = stage.resources.gpu.count;
     if gpus > 1 {
-        run += &format!(" --tensor-parallel-size {gpus}");
+        command += &format!(" --tensor-parallel-size {gpus}");
     }
 
     PresetDefaults {
-        run,
+        run: command,
         port: 8_000,
         ready_path: "/health",
         ready_within: Some(VLLM_READY_TIMEOUT),
@@ -78,17 +78,17 @@ fn vllm(name: &DeploymentName, stage: &Stage) -> PresetDefaults {
 }
 
 fn mlflow() -> PresetDefaults {
-    let run = "mlflow models serve --model-uri \"$RUNYARD_MODEL\" --env-manager local \
+    let command = "mlflow models serve --model-uri \"$RUNYARD_MODEL\" --env-manager local \
                --host \"$HOST\" --port \"$PORT\"";
-    PresetDefaults { run: run.into(), port: 5_000, ready_path: "/ping", ready_within: None }
+    PresetDefaults { run: command.into(), port: 5_000, ready_path: "/ping", ready_within: None }
 }
 
 /// Enables only one protocol's endpoint. The others have fixed ports, which would collide when two
 /// replicas share a host's network.
 fn triton(enabled_protocol: &str, disabled_protocol: &str, port: u16) -> PresetDefaults {
-    let run = format!(
+    let command = format!(
         "tritonserver --model-repository=\"$RUNYARD_MODEL\" --{enabled_protocol}-address=\"$HOST\" \
          --{enabled_protocol}-port=\"$PORT\" --allow-{disabled_protocol}=false --allow-metrics=false"
     );
-    PresetDefaults { run, port, ready_path: "/v2/health/ready", ready_within: None }
+    PresetDefaults { run: command, port, ready_path: "/v2/health/ready", ready_within: None }
 }

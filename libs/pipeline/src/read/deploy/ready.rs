@@ -90,6 +90,7 @@ fn reject_several_checks(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
     }
 }
 
+/// Parses a check that the agent on the replica's node performs instead of a request.
 fn read_agent_check(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<ReadyCheck> {
     if let Some(node) = fields.get("exec") {
         read_command_text(cx, node, "`exec`").map(ReadyCheck::Exec)

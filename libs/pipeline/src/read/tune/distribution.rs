@@ -21,7 +21,7 @@ enum DistributionFamily {
     Beta,
 }
 
-/// The distributions by name. A name that starts with `q_` also takes the key `q`.
+/// The distributions by name. A quantized one (`q_…`) also takes `q`, the step to round to.
 const DISTRIBUTIONS: &[(&str, DistributionFamily)] = &[
     ("constant", DistributionFamily::Constant),
     ("categorical", DistributionFamily::Categorical),

@@ -12,6 +12,7 @@ const EARLY_STOP: MapShape = MapShape::new("`early-stop`", schema::tune::EarlySt
 const KINDS: &[(&str, EarlyStopKind)] =
     &[("asha", EarlyStopKind::Asha), ("median", EarlyStopKind::Median)];
 
+/// Asynchronous successive halving (ASHA): the best `1 / eta` of the trials pass each comparison.
 const DEFAULT: EarlyStop =
     EarlyStop { kind: EarlyStopKind::Asha, min_step: 1, max_step: None, eta: 3 };
 

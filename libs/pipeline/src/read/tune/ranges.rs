@@ -72,7 +72,7 @@ fn report_invalid<T>(
     None
 }
 
-/// Parses `q`.
+/// Parses `q`, the step to which a quantized distribution rounds.
 pub(super) fn read_step(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<f64> {
     let step = read_number_or(cx, fields, "q", 1.0)?;
     if step <= 0.0 {
@@ -165,7 +165,8 @@ fn exponentiate_bounds(
     const HELP: &str = "this distribution takes natural logarithms as bounds; to give the values \
                         themselves, append `_values` to its name";
 
-    // Rounded, because the last bits of `exp` differ between machines, and the file must not.
+    // Rounded, because the last bits of `exp` differ between machines, and a file must give the
+    // same pipeline on all of them.
     let power = |bound: f64| format!("{:.11e}", (sign * bound).exp()).parse().unwrap_or(f64::NAN);
     let (min, max): (f64, f64) = (power(low).min(power(high)), power(low).max(power(high)));
 

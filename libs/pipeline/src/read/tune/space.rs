@@ -39,7 +39,9 @@ pub(super) fn read_space(
 ) -> Option<Vec<TuneParameter>> {
     let mut reader =
         SpaceReader { spans, unresolved: Vec::new(), declarations: Vec::new(), is_valid: true };
-    reader.read_group(cx, node, "", &[]);
+    let name_prefix = "";
+    let outer_conditions = [];
+    reader.read_group(cx, node, name_prefix, &outer_conditions);
     if reader.declarations.len() > PARAMETERS_MAX {
         let message = format!("the sweep has more than {PARAMETERS_MAX} hyperparameters");
         cx.error(Code::SweepTooLarge, &node.span, message);
