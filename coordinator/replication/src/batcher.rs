@@ -127,7 +127,8 @@ pub(crate) fn encode_entry(
     // The empty command list is the last byte. Replace it with a MessagePack array: its length,
     // then its elements.
     bytes.pop();
-    bytes.push(0xdd);
+    const ARRAY_32_MARKER: u8 = 0xdd;
+    bytes.push(ARRAY_32_MARKER);
     bytes.extend((commands().count() as u32).to_be_bytes());
     commands().for_each(|command| bytes.extend(command));
     bytes

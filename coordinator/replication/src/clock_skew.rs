@@ -41,6 +41,7 @@ struct PeerClockSample {
     wall_at_zero_ms: i64,
     /// `wall_at_zero_ms` of the previous window. Without it there are too few samples.
     previous_estimate_ms: Option<i64>,
+    /// Whether the peer reported the reading itself, rather than the leader relaying it.
     is_direct: bool,
     /// When the peer was last seen, directly or through the leader.
     last_seen_ms: i64,
@@ -61,8 +62,8 @@ impl ClockSkewDetector {
     }
 
     pub fn now(&self) -> ClockReading {
-        let steady_ms = self.started.elapsed().as_millis() as i64;
-        ClockReading { monotonic_ms: steady_ms, wall_ms: runyard_support::wall_ms() as i64 }
+        let monotonic_ms = self.started.elapsed().as_millis() as i64;
+        ClockReading { monotonic_ms, wall_ms: runyard_support::wall_ms() as i64 }
     }
 
     fn samples(&self) -> MutexGuard<'_, BTreeMap<u64, PeerClockSample>> {
@@ -111,7 +112,8 @@ impl ClockSkewDetector {
         (now.monotonic_ms - last_seen_ms.unwrap_or_default()).unsigned_abs()
     }
 
-    /// Returns the current wall-clock estimates of the peers that report directly to this one.
+    /// Returns the current wall-clock estimates of the peers that report directly to this one, as
+    /// pairs of peer ID and milliseconds.
     pub fn direct_readings(&self, now: ClockReading) -> Vec<(u64, u64)> {
         let samples = self.samples();
         let direct = samples.iter().filter(|(_, sample)| sample.is_direct);

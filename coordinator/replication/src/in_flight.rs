@@ -44,7 +44,8 @@ impl InFlightEntries {
 
 impl Drop for InFlightEntry {
     fn drop(&mut self) {
-        self.0.numbers().pending.remove(&self.1);
+        let Self(entries, number) = self;
+        entries.numbers().pending.remove(number);
     }
 }
 

@@ -28,7 +28,8 @@ const COMMANDS_BYTES_MAX: usize = ENTRY_BYTES_MAX - 1024;
 /// Size limit for batching the commands of several callers. Larger batches save nothing, and the
 /// buffers between peers stay as large as the largest entry.
 const BATCH_BYTES_MAX: usize = 128 << 10;
-/// The batch size limit while the disk is full except for the reserve.
+/// The batch size limit while the disk is full except for the reserve: space that the WAL keeps for
+/// commands that end work or release resources.
 const FULL_DISK_BATCH_BYTES_MAX: usize = 16 << 10;
 
 /// Encodes each command separately and splits the commands into groups that each fit in one log
@@ -198,6 +199,7 @@ impl ReplicatedState {
         Ok(self.local_view())
     }
 
+    /// Returns a receiver of the log index of the newest view.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.published.watch()
     }
@@ -244,7 +246,8 @@ impl ReplicatedState {
 
         // Concurrent proposals may slip past this check. The reserve is large enough for them.
         if status.disk != DiskState::Ready && !may_use_reserve {
-            return Err(self.disk_full_error(true));
+            let has_reserve_left = true;
+            return Err(self.disk_full_error(has_reserve_left));
         }
         Ok(())
     }
@@ -257,7 +260,8 @@ impl ReplicatedState {
     ) -> Result<Vec<ApplyResult>, ProposalError> {
         let (reply, receiver) = oneshot::channel();
         let proposal = QueuedProposal { commands, needs_own_entry, term: self.term, reply };
-        if self.batcher.enqueue(proposal).map_err(ProposalError::Propose)? {
+        let has_in_flight_slot = self.batcher.enqueue(proposal).map_err(ProposalError::Propose)?;
+        if has_in_flight_slot {
             self.clone().propose_next_batch();
         }
         receiver
@@ -300,7 +304,10 @@ impl ReplicatedState {
 
     fn proposal_error(&self, error: ProposeError) -> ProposalError {
         match error {
-            ProposeError::DiskFull => self.disk_full_error(false),
+            ProposeError::DiskFull => {
+                let has_reserve_left = false;
+                self.disk_full_error(has_reserve_left)
+            }
             error => ProposalError::Propose(error),
         }
     }
@@ -348,8 +355,8 @@ impl ReplicatedState {
         clocks.own_skew_ms(&members.voters, clocks.now())
     }
 
-    fn disk_full_error(&self, reserve: bool) -> ProposalError {
-        ProposalError::DiskFull { dir: self.consensus.dir().to_owned(), reserve }
+    fn disk_full_error(&self, has_reserve_left: bool) -> ProposalError {
+        ProposalError::DiskFull { dir: self.consensus.dir().to_owned(), reserve: has_reserve_left }
     }
 
     /// Proposes one command.

@@ -251,6 +251,7 @@ impl StateMachine for RaftStateMachine {
         if self.published.should_diverge.swap(false, std::sync::atomic::Ordering::Relaxed) {
             self.state.limits.live_runs += 1;
         }
+        // An entry without commands is a marker, at which all peers compare their states.
         if entry.commands.is_empty() {
             self.published.consistency_snapshots.put(index, self.state.clone());
         }

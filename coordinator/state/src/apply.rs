@@ -79,13 +79,16 @@ impl State {
         self.backfill_task_counts();
 
         // Find the newest event number assigned, even if that event has since been removed.
-        let newest = self.events.last().map_or(self.events_floor, |(number, _)| *number);
-        let next_event = if newest.0 == index && newest > (0, 0) { newest.1 + 1 } else { 0 };
+        let (newest_index, newest_position) =
+            self.events.last().map_or(self.events_floor, |(number, _)| *number);
+        let entry_has_events = newest_index == index && (newest_index, newest_position) > (0, 0);
+        let next_event = if entry_has_events { newest_position + 1 } else { 0 };
         let mut ctx = ApplyContext { index, next_event, events: Vec::new() };
 
         let releases_before = self.has_release_policy().then(|| self.releases.clone());
         let outcome = self.dispatch(&mut ctx, command);
-        // Whatever starts, ends or holds up a stage or a rollout emits an event.
+        // Whatever starts, ends or holds up a stage or a rollout emits an event, so without one no
+        // release can have changed.
         if let Some(before) = releases_before
             && !ctx.events.is_empty()
         {

@@ -12,7 +12,7 @@ use crate::state::State;
 pub enum BlobLifetime<'a> {
     /// As long as the entity that holds the reference exists.
     WithOwner,
-    /// As long as this version exists, which the run made.
+    /// As long as the model or dataset version with this label exists, which the run made.
     WithVersion(&'a str),
     /// The run or replica has not ended, so its retention has not begun.
     Unfinished,
@@ -192,9 +192,9 @@ fn has_log_expired(
     run: Option<&Run>,
     attempt: &Attempt,
 ) -> bool {
-    let before_retry = run.and_then(|run| run.logs_expired_until);
+    let expired_before_retry = run.and_then(|run| run.logs_expired_until);
     let ended = run.map_or(attempt.ended_at, ended_at);
-    before_retry.is_some_and(|until| attempt.placed_at <= until)
+    expired_before_retry.is_some_and(|until| attempt.placed_at <= until)
         || ended.is_some_and(|ended| retention.has_expired(project, RetainedData::Logs, ended))
 }
 

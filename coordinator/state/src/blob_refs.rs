@@ -32,11 +32,11 @@ impl State {
     pub fn projects_with_blobs(&self) -> BTreeSet<&ProjectName> {
         let mut projects: BTreeSet<&ProjectName> = self.archives.keys().collect();
         projects.extend(self.tracking_roots.keys());
-        projects.extend(self.runs.keys().map(|key| &key.0));
-        projects.extend(self.models.keys().map(|key| &key.0));
-        projects.extend(self.datasets.keys().map(|key| &key.0));
-        projects.extend(self.deployments.keys().map(|key| &key.0));
-        projects.extend(self.data_triggers.triggers.keys().map(|key| &key.0));
+        projects.extend(self.runs.keys().map(|(project, _)| project));
+        projects.extend(self.models.keys().map(|(project, _)| project));
+        projects.extend(self.datasets.keys().map(|(project, _)| project));
+        projects.extend(self.deployments.keys().map(|(project, _)| project));
+        projects.extend(self.data_triggers.triggers.keys().map(|(project, _)| project));
         projects
     }
 
@@ -164,8 +164,8 @@ impl RetentionRules {
         let lifetime = retention.code();
         let code = run.code_root.map(|root| (BlobPart::Code, root));
         let files = run.files.iter().map(|(path, root)| (BlobPart::File(path), *root));
-        // Any other run leaves its data to the version, so that removing a dataset version frees
-        // it. Such a run cannot be retried then.
+        // A finished run that made no version does not keep its pinned inputs, so that removing a
+        // dataset version frees its data. Such a run cannot be retried then.
         let keeps_pins =
             matches!(lifetime, BlobLifetime::Unfinished | BlobLifetime::WithVersion(_));
         let pins = keeps_pins.then_some(&run.pinned).into_iter().flatten();
@@ -185,7 +185,8 @@ impl RetentionRules {
     /// Visits the references of a replica, including the expired ones. Its revision holds its model
     /// and code.
     pub fn visit_replica(&self, task: &Task, visit: &mut dyn FnMut(BlobRef<'_>)) {
-        self.visit_logs(None, task, visit);
+        let run = None;
+        self.visit_logs(run, task, visit);
     }
 
     fn visit_logs(&self, run: Option<&Run>, task: &Task, visit: &mut dyn FnMut(BlobRef<'_>)) {
@@ -224,8 +225,8 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
             None
         }
     });
-    let variant = task.variant.as_deref().map(|(name, root)| (name, *root));
-    for (name, root) in trees.chain(variant).filter(|(_, root)| !is_pinned(root)) {
+    let substituted_model = task.variant.as_deref().map(|(name, root)| (name, *root));
+    for (name, root) in trees.chain(substituted_model).filter(|(_, root)| !is_pinned(root)) {
         let blob = task_blob(StorageKind::Outputs, root).with_lifetime(retention.inputs(task));
         visit(BlobRef { part: BlobPart::Input(name), ..blob });
     }
@@ -236,8 +237,8 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
         visit(BlobRef { part: BlobPart::Output(name), ..blob });
     }
 
-    // The results that the record names are outputs of this run, or of the run that made the
-    // champion or the anchor.
+    // The evaluation results that a gate's record names need no reference here. They are outputs of
+    // this run, or of the run that made the model which the gate compared with.
     if let Some(gate) = &task.gate {
         let blob = task_blob(StorageKind::History, gate.record);
         visit(BlobRef { part: BlobPart::GateRecord, shape: BlobKind::Blob, ..blob });

@@ -21,7 +21,7 @@ pub struct StateClock {
     pub wall: TimestampMs,
     /// The unadjusted wall time of the newest entry. Goes backwards when a clock that was ahead is
     /// corrected.
-    #[serde(default)]
+    #[serde(rename = "newest", default)]
     pub newest: TimestampMs,
     /// The elapsed clock: the sum of all entry deltas, used for timeouts, leases and backoff. It
     /// does not advance while there is no leader.

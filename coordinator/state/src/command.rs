@@ -72,7 +72,7 @@ macro_rules! commands {
                 }
             }
 
-            /// Returns whether the command may use the WAL's reserve when the disk is full (F8): it
+            /// Returns whether the command may use the WAL's reserve when the disk is full: it
             /// ends work, releases resources or records what happened, and starts nothing.
             #[expect(unused_variables, reason = "most rows do not look at the payload")]
             pub fn may_use_wal_reserve(&self) -> bool {
@@ -81,7 +81,7 @@ macro_rules! commands {
                 }
             }
 
-            /// Calls the command's handler. The caller has checked [`State::admits`].
+            /// Calls the command's handler. The caller has checked [`State::check_version_allows`].
             pub(crate) fn apply_to(
                 self,
                 $state: &mut State,

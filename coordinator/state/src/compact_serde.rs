@@ -35,11 +35,11 @@ pub(crate) mod tasks {
         previous: &Task,
         index: Option<u32>,
         label: String,
-        values_in: CompactMap,
+        param_values: CompactMap,
         content_key: Option<Digest>,
     ) -> Task {
         let key = TaskKey { index, ..previous.key.clone() };
-        Task { key, label, values_in, content_key, ..previous.clone() }
+        Task { key, label, values_in: param_values, content_key, ..previous.clone() }
     }
 
     pub(crate) fn serialize<S: Serializer>(
@@ -48,7 +48,7 @@ pub(crate) mod tasks {
     ) -> Result<S::Ok, S::Error> {
         let mut previous = None::<&Task>;
         serializer.collect_seq(tasks.values().map(|task| {
-            let Task { key, label, values_in, content_key, .. } = &**task;
+            let Task { key, label, values_in: param_values, content_key, .. } = &**task;
 
             // Only tasks that have not started are commonly identical, so skip the comparison for
             // the others.
@@ -59,13 +59,13 @@ pub(crate) mod tasks {
                         base,
                         key.index,
                         label.clone(),
-                        values_in.clone(),
+                        param_values.clone(),
                         *content_key,
                     ) == **task
             });
 
             if is_delta {
-                TaskRow::Delta(key.index, label, values_in, *content_key)
+                TaskRow::Delta(key.index, label, param_values, *content_key)
             } else {
                 TaskRow::Full(task)
             }
@@ -136,7 +136,11 @@ pub(crate) mod keys {
         let mut groups: Vec<Group> = Vec::new();
         for TaskKey { project, parent, index } in keys.iter() {
             match groups.last_mut() {
-                Some(last) if last.0 == *project && last.1 == *parent => last.2.push(*index),
+                Some((last_project, last_parent, indexes))
+                    if last_project == project && last_parent == parent =>
+                {
+                    indexes.push(*index)
+                }
                 _ => groups.push((project.clone(), parent.clone(), vec![*index])),
             }
         }

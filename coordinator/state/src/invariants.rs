@@ -508,6 +508,7 @@ fn check_archives(state: &State, violations: &mut Vec<StateViolation>) {
 
     for (project, archive) in state.archives.iter() {
         for (pipeline, archived) in &archive.pipelines {
+            // Each range is `(first, last)`. Merged ranges have a gap between them.
             let are_merged = archived.runs.windows(2).all(|pair| pair[0].1 + 1 < pair[1].0);
             let last_assigned =
                 state.run_numbers.get(&(project.clone(), pipeline.clone())).copied();

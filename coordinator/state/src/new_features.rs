@@ -56,7 +56,7 @@ pub fn needs_new_agent(state: &State, task: &Task) -> bool {
 }
 
 impl RevisionSpec {
-    /// Returns whether the revision comes from a stage for which [`stage_uses_new_features`] holds.
+    /// Returns whether the revision comes from a stage for which [`stage_uses_v4_features`] holds.
     pub fn uses_new_features(&self) -> bool {
         self.pipeline_version != 0 || self.resources.gpu.is_partial() || self.has_serving_options()
     }

@@ -74,7 +74,8 @@ fn check_runs(state: &State, violation: &mut impl FnMut(String)) {
     }
 }
 
-/// Checks that no firing starts a run twice or closes a loop.
+/// Checks that no firing, which is one change of a trigger's watched data, starts a run twice or
+/// makes a pipeline trigger itself.
 fn check_triggers(state: &State, violation: &mut impl FnMut(String)) {
     let first_runs = state
         .runs

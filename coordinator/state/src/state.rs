@@ -33,6 +33,9 @@ pub type RunRef = (ProjectName, RunName);
 /// Identifies a stage by project, run and name.
 pub type StageRef = (ProjectName, RunName, StageName);
 
+/// The project of an event about the cluster or its nodes.
+pub(crate) const NO_PROJECT: Option<&ProjectName> = None;
+
 /// Limits on unfinished work and on the size of the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateLimits {
@@ -47,8 +50,10 @@ pub struct StateLimits {
     #[serde(default = "default_events_kept")]
     pub events_kept: u32,
     /// How long an idempotency key is remembered.
+    #[serde(rename = "idempotency")]
     pub idempotency: DurationMs,
     /// Maximum age of the timestamp in an idempotency key's ULID.
+    #[serde(rename = "key_age")]
     pub key_age: DurationMs,
 }
 
@@ -159,7 +164,8 @@ pub struct State {
     pub usage: UsageLedger,
     #[serde(default, skip_serializing_if = "is_default")]
     pub retention: ClusterRetention,
-    /// The physical names of packs that collection has given up, and that may still exist.
+    /// The names of the blob store's pack files that garbage collection has chosen for deletion, and
+    /// that may still exist.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub condemned_packs: RedBlackTreeMapSync<ProjectName, Arc<BTreeSet<String>>>,
     /// The root of the tree that holds what MLflow clients have logged to each project.
@@ -169,7 +175,7 @@ pub struct State {
     /// Events up to and including this number are no longer in the state.
     pub events_floor: EventNumber,
     /// The newest event that was dropped before it was archived, or (0, 0) if none was.
-    #[serde(default)]
+    #[serde(rename = "events_lost", default)]
     pub events_lost: EventNumber,
     /// The archive metadata of each project.
     #[serde(default)]
@@ -190,7 +196,7 @@ pub struct State {
     pub(crate) submissions: RedBlackTreeMapSync<(String, Uid), SubmissionRecord>,
     /// The newest timestamp among the forgotten idempotency keys. A key at least this old may
     /// already have been used.
-    #[serde(default)]
+    #[serde(rename = "keys_floor", default)]
     pub(crate) keys_floor: TimestampMs,
     /// The keys of `submissions`, in order of expiry.
     #[serde(rename = "forgotten_at")]
@@ -200,25 +206,27 @@ pub struct State {
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub(crate) answers: RedBlackTreeMapSync<Digest, CachedReply>,
     /// Stages that have waiting tasks and whose dependencies have finished.
+    #[serde(rename = "resolvable")]
     pub resolvable: RedBlackTreeSetSync<StageRef>,
-    #[serde(with = "compact_serde::keys")]
+    #[serde(rename = "queued", with = "compact_serde::keys")]
     pub queued: RedBlackTreeSetSync<TaskKey>,
-    #[serde(with = "compact_serde::keys")]
+    #[serde(rename = "active", with = "compact_serde::keys")]
     pub active: RedBlackTreeSetSync<TaskKey>,
     /// Active tasks whose attempt has been on a lost node past its timeout and may be replaced,
     /// each with the reason. The attempt is kept if its node returns first.
-    #[serde(default)]
+    #[serde(rename = "replaceable", default)]
     pub replaceable: RedBlackTreeMapSync<TaskKey, String>,
     /// Preemption reservations, by the queued task that they are for.
     #[serde(rename = "rooms", default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub preemption_reservations: RedBlackTreeMapSync<TaskKey, PreemptionReservation>,
     /// Attempts that have a worker that is unreleased or whose log is not completely sealed.
+    #[serde(rename = "unsettled")]
     pub unsettled: RedBlackTreeSetSync<AttemptKey>,
     pub(crate) open_tasks: u32,
     /// The number of unfinished runs of each project.
     pub(crate) live_runs: RedBlackTreeMapSync<ProjectName, u32>,
     /// The number of unfinished tasks of each project.
-    #[serde(default)]
+    #[serde(rename = "project_tasks", default)]
     pub(crate) project_tasks: RedBlackTreeMapSync<ProjectName, u32>,
 }
 
@@ -298,6 +306,7 @@ pub enum CommandReply {
     Revision(u32),
     /// The number of the scheduled maintenance window.
     Maintenance(u64),
+    /// The offset up to which a worker's log or metrics are now sealed.
     Sealed(u64),
     /// The version that has the added content, and whether it was the latest version already.
     Registered {

@@ -23,6 +23,7 @@ fn find_fault(state: &State, task: &Task, sweep: &Sweep) -> Option<&'static str>
     let Parent::Stage { stage, .. } = &task.key.parent else { return None };
     let (run, tune) = state.tune_of(task)?;
 
+    // The stage's first task is the sweep task itself.
     let trials = || state.stage_tasks(&run.project, &run.name, stage).skip(1);
     let confirmations = (Trial::FIRST_CONFIRMATION..).take(sweep.confirmations_created as usize);
     let numbers = (0..sweep.trials_created).chain(confirmations);

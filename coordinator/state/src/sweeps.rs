@@ -106,8 +106,10 @@ impl State {
     /// Returns how many more tasks the cluster's limit and the project's quota allow.
     pub fn task_headroom(&self, project: &ProjectName) -> u32 {
         let quota = self.quotas.get(project).and_then(|quota| quota.tasks);
-        let by_quota =
-            quota.map_or(u32::MAX, |limit| limit.saturating_sub(self.unfinished_counts(project).1));
+        let by_quota = quota.map_or(u32::MAX, |limit| {
+            let (_, open_tasks) = self.unfinished_counts(project);
+            limit.saturating_sub(open_tasks)
+        });
         by_quota.min(self.limits.open_tasks.saturating_sub(self.open_tasks))
     }
 
@@ -115,6 +117,7 @@ impl State {
     pub fn open_trials(&self, sweep_task: &Task) -> u32 {
         let progress = self.tune_of(sweep_task).zip(sweep_task.stage.as_ref());
         let progress = progress.and_then(|((run, _), stage)| run.stages.get(stage));
+        // The sweep task itself is one of the stage's open tasks.
         progress.map_or(0, |progress| progress.open().saturating_sub(1))
     }
 

@@ -9,7 +9,7 @@
 //!
 //! 1. List the change in the doc comment of `V5`.
 //! 2. Give a new command `since V5` in the table in `command.rs`. For a new field of an
-//!    existing command, add an arm to `Command::fields_version`. `State::admits` then rejects it
+//!    existing command, add an arm to `Command::fields_version`. `State::check_version_allows` then rejects it
 //!    until `runyard cluster finalize` has raised the version.
 //! 3. For a different effect of an existing command, add a predicate `self.version >= V5` to
 //!    `version_gates.rs`, and keep the old code for when it is false.

@@ -14,7 +14,7 @@ use crate::wording::Wording;
 impl Command {
     /// Returns the minimum state version for this command. An older binary could not read it or
     /// would apply it differently.
-    fn since(&self) -> u32 {
+    fn min_state_version(&self) -> u32 {
         self.variant_version().max(self.fields_version())
     }
 
@@ -32,7 +32,7 @@ impl Command {
             }
             Self::SetQuota(set) if set.quota.weight.is_some() => V4,
             Self::SetQuota(set) if set.quota.stored.is_some() || set.quota.gpus.is_some() => V3,
-            Self::Once(once) => once.command.since(),
+            Self::Once(once) => once.command.min_state_version(),
             Self::NodeHello(hello) if !hello.gateway_url.is_empty() => V4,
             Self::ReportWorkers(report) if report.items.iter().any(|(_, step)| is_idle(step)) => V3,
             Self::NodeHello(hello)
@@ -46,8 +46,8 @@ impl Command {
             Self::NodeHello(hello) if !hello.containers.is_empty() => V3,
             Self::NodeHello(hello) if hello.until.is_some() || !hello.taints.is_empty() => V3,
             Self::NodeHello(hello) if !hello.reach.is_plain() => V3,
-            Self::ArchiveRuns(part)
-                if !part.replicas.is_empty() || part.base_manifest.is_some() =>
+            Self::ArchiveRuns(archive)
+                if !archive.replicas.is_empty() || archive.base_manifest.is_some() =>
             {
                 V3
             }
@@ -123,7 +123,8 @@ fn has_v4_evaluation(pipeline: &Pipeline) -> bool {
             let evaluation = pipeline.stage(gate.results.as_str());
             let has_matrix = evaluation.is_some_and(|stage| stage.matrix.is_some());
             // Version 3 accepts a matrix that is compared with stored results.
-            !gate.show.is_empty()
+            let shown_columns = &gate.show;
+            !shown_columns.is_empty()
                 || gate.against.as_ref().is_some_and(|against| {
                     against.anchor.is_some() || has_matrix && !against.stored_allow
                 })
@@ -153,7 +154,7 @@ impl State {
     /// # Errors
     /// Fails if the upgrade must be finalized first.
     pub fn admits(&self, command: &Command) -> Result<(), CommandError> {
-        if command.since() <= self.version {
+        if command.min_state_version() <= self.version {
             return Ok(());
         }
 
@@ -187,7 +188,8 @@ impl State {
             _ => "this",
         };
 
-        let message = self.wording().needs_state_version(feature, command.since(), self.version);
+        let message =
+            self.wording().needs_state_version(feature, command.min_state_version(), self.version);
         Err(CommandError::precondition(message))
     }
 
@@ -306,8 +308,8 @@ impl State {
         self.version >= V3
     }
 
-    /// Returns whether the numbers of forgotten attempts and revisions are skipped, and the workers
-    /// of such attempts are stopped.
+    /// Returns whether the numbers of attempts and revisions that were lost in a re-bootstrap from an
+    /// older state are skipped, and the workers of such attempts are stopped.
     pub(crate) fn skips_forgotten_numbers(&self) -> bool {
         self.version >= V3
     }
@@ -344,7 +346,7 @@ impl State {
         self.version >= V3
     }
 
-    /// Returns whether rollbacks are recorded by model digest, and keep that model out.
+    /// Returns whether rollbacks are recorded by model digest, and block that model.
     pub(crate) fn keeps_rolled_back_out(&self) -> bool {
         self.version >= V4
     }

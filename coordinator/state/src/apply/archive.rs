@@ -17,7 +17,7 @@ use crate::state::{CommandReply, State};
 const METRICS_SEAL_TIMEOUT: DurationMs = DurationMs(10 * 60_000);
 
 /// Maximum number of tasks reallocated at once, which takes a few milliseconds. This covers all
-/// tasks that remain after archiving, unless a last run is larger.
+/// tasks that remain after archiving, unless a single remaining run has more.
 const REALLOCATED_TASKS_MAX: usize = 5_000;
 
 impl State {
@@ -106,7 +106,8 @@ impl State {
     /// Returns whether `attempt` can be archived: it has ended and is released, and its logs and
     /// metrics are sealed.
     pub(super) fn is_attempt_archivable(&self, task: &Task, attempt: &Attempt) -> bool {
-        // Attempts stored before the settle time was recorded fall back to their end time.
+        // An attempt settles once it has ended, is released and has complete logs. Attempts stored
+        // before that time was recorded fall back to their end time.
         let settled_at = attempt.settled_at.or(attempt.ended_at);
         let age = match attempt.settled {
             Some(at) => Some(DurationMs(self.clock.elapsed.0.saturating_sub(at.0))),

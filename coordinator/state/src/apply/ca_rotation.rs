@@ -3,7 +3,7 @@
 use crate::command::SetCaBundle;
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 impl State {
     pub(crate) fn set_ca_bundle(
@@ -11,8 +11,8 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetCaBundle,
     ) -> Result<CommandReply, CommandError> {
-        let SetCaBundle { authorities, key, principal } = command;
-        self.check_current_encryption_key(key)?;
+        let SetCaBundle { authorities, key: encryption_key_number, principal } = command;
+        self.check_current_encryption_key(encryption_key_number)?;
         let current_revision = self.authorities.as_ref().map_or(0, |bundle| bundle.revision);
         if authorities.revision != current_revision + 1 {
             return Err(CommandError::conflict(
@@ -25,7 +25,7 @@ impl State {
             (None, Some(_)) => self.wording().ca_switched(),
             (None, None) => self.wording().ca_retired(),
         };
-        self.emit(ctx, None, EventKind::AuthorityChanged { change, principal });
+        self.emit(ctx, NO_PROJECT, EventKind::AuthorityChanged { change, principal });
         self.authorities = Some(authorities.into());
         Ok(CommandReply::Done)
     }

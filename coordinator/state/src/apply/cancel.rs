@@ -41,7 +41,8 @@ impl State {
             },
         );
 
-        let stopped = self.cancel_tasks(ctx, &command.project, &command.run, None, &reason);
+        let only_stage = None;
+        let stopped = self.cancel_tasks(ctx, &command.project, &command.run, only_stage, &reason);
         Ok(CommandReply::Tasks(stopped))
     }
 
@@ -65,19 +66,15 @@ impl State {
                 .stage_tasks(project, run, name)
                 .filter(|task| !task.state.is_final())
                 .map(|task| {
-                    (
-                        task.key.clone(),
-                        task.state,
-                        task.attempts
-                            .last()
-                            .map(|attempt| (attempt.number, attempt.outcome.is_none())),
-                    )
+                    let live_attempt =
+                        task.attempts.last().filter(|attempt| attempt.outcome.is_none());
+                    (task.key.clone(), task.state, live_attempt.map(|attempt| attempt.number))
                 })
                 .collect();
 
-            for (key, state, attempt) in open_tasks {
-                match (state, attempt) {
-                    (TaskState::Active, Some((number, true))) => {
+            for (key, state, live_attempt_number) in open_tasks {
+                match (state, live_attempt_number) {
+                    (TaskState::Active, Some(number)) => {
                         let attempt = AttemptKey { task: key.clone(), number };
                         self.request_stop(ctx, &attempt, Cause::Cancelled, reason);
                         stopping.push(key);

@@ -170,7 +170,14 @@ impl State {
         if !self.attempt(key).is_some_and(is_waiting) {
             return;
         }
-        self.record_stop_request(ctx, key, Cause::Error, &self.wording().requeued(reason), true);
+        let is_requeued = true;
+        self.record_stop_request(
+            ctx,
+            key,
+            Cause::Error,
+            &self.wording().requeued(reason),
+            is_requeued,
+        );
     }
 
     /// Returns the progress counters of the task's stage, or `None` for a replica.

@@ -46,10 +46,11 @@ impl State {
             return Err(CommandError::not_found("worker", &worker));
         }
 
-        let parts = part_count(&config, ranks);
+        let expected_parts = part_count(&config, ranks);
         let is_recorded = |checkpoint: &Checkpoint| {
             let part = checkpoint.parts.get(&worker.rank);
-            checkpoint.step == step && part.is_some_and(|part| parts > 1 || part.root == root)
+            checkpoint.step == step
+                && part.is_some_and(|part| expected_parts > 1 || part.root == root)
         };
         if attempt.progress.iter().flat_map(|progress| &progress.saved).any(is_recorded) {
             return Err(CommandError::precondition(format!(
@@ -60,9 +61,14 @@ impl State {
         let progress = attempt.progress.get_or_insert_default();
         // The parts of a gang's checkpoint are matched by name. A single writer may save under the
         // same name repeatedly.
-        let existing =
-            progress.saved.iter().position(|checkpoint| parts > 1 && checkpoint.step == step);
-        if parts > 1 && existing.is_none() && progress.is_too_old_for_partial_limit(saved_at) {
+        let existing = progress
+            .saved
+            .iter()
+            .position(|checkpoint| expected_parts > 1 && checkpoint.step == step);
+        if expected_parts > 1
+            && existing.is_none()
+            && progress.is_too_old_for_partial_limit(saved_at)
+        {
             return Err(CommandError::precondition(format!(
                 "checkpoint {step} of {worker} is older than all checkpoints still waiting for other \
                  workers' parts"
@@ -85,7 +91,7 @@ impl State {
         let checkpoint = &mut progress.saved[index];
         checkpoint.parts.insert(worker.rank, CheckpointPart { root, bytes });
         checkpoint.saved_at = checkpoint.saved_at.max(saved_at);
-        checkpoint.is_complete = checkpoint.parts.len() == parts;
+        checkpoint.is_complete = checkpoint.parts.len() == expected_parts;
         let saved_at = checkpoint.saved_at;
         if checkpoint.is_complete
             && progress.last.as_ref().is_none_or(|last| last.saved_at <= saved_at)
@@ -136,7 +142,8 @@ impl State {
             }
         }
 
-        self.record_stop_request(ctx, key, Cause::Error, reason, true);
+        let is_requeued = true;
+        self.record_stop_request(ctx, key, Cause::Error, reason, is_requeued);
         Ok(CommandReply::Done)
     }
 

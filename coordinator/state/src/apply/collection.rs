@@ -1,4 +1,5 @@
-//! Records the packs that collection has condemned, until they are known to be deleted.
+//! Records the blob store's pack files that garbage collection has condemned (chosen for deletion),
+//! until they are known to be deleted.
 
 use std::sync::Arc;
 

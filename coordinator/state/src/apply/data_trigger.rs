@@ -1,4 +1,7 @@
 //! Declares data triggers, queues their firings, and records what became of each firing.
+//!
+//! A firing is one change of watched data, which starts at most one run. Its causes are the
+//! pipelines whose runs led to that change.
 
 use std::sync::Arc;
 
@@ -89,18 +92,20 @@ impl State {
             alias_causes.insert_mut(key.clone(), causes.clone());
         }
 
-        self.fire_data_triggers(ctx, project, &key.1, version, &causes);
+        let (_, alias) = &key;
+        self.fire_data_triggers(ctx, project, alias, version, &causes);
     }
 
     fn data_trigger_mut(&mut self, key: &DataTriggerKey) -> Option<&mut DataTrigger> {
         self.data_triggers.triggers.get_mut(key).map(Arc::make_mut)
     }
 
-    /// Moves a pending firing to the trigger's record.
+    /// Moves a pending firing to the trigger's recent ones, with the run that it started or the
+    /// reason why it started none.
     fn end_firing(
         &mut self,
         ctx: &mut ApplyContext,
-        key: &DataTriggerKey,
+        key @ (project, _): &DataTriggerKey,
         number: u64,
         outcome: Result<RunName, String>,
     ) {
@@ -123,7 +128,7 @@ impl State {
         if trigger.recent.len() > RECENT_MAX {
             trigger.recent.pop_front();
         }
-        self.emit(ctx, Some(&key.0), kind);
+        self.emit(ctx, Some(project), kind);
     }
 
     fn check_pending(&self, key: &DataTriggerKey, number: Option<u64>) -> Result<(), CommandError> {
@@ -149,7 +154,8 @@ impl State {
             && trigger.delay.replace(reason.clone()).is_none()
         {
             let pipeline = trigger.declaration.pipeline.clone();
-            self.emit(ctx, Some(&key.0), EventKind::TriggerDelayed { pipeline, reason });
+            let (project, _) = &key;
+            self.emit(ctx, Some(project), EventKind::TriggerDelayed { pipeline, reason });
         }
         Ok(CommandReply::Done)
     }
@@ -199,6 +205,8 @@ impl State {
                 let number = policy.firing.as_ref().map_or(0, |firing| firing.number);
                 self.end_firing(ctx, &(run.project.clone(), owner), number, Ok(run.name.clone()));
             }
+            // Only a user's run that may promote declares or withdraws a trigger, and a
+            // repository's trigger for the same pipeline takes precedence.
             _ if policy.no_promote.is_some() || policy.trigger.is_some() => {}
             _ if self.repository_with_trigger(&run.project, &run.name.pipeline).is_some() => {}
             DataTriggerChange::Withdraw => {
@@ -228,7 +236,7 @@ impl State {
     fn set_trigger(
         &mut self,
         ctx: &mut ApplyContext,
-        key: &DataTriggerKey,
+        key @ (project, _): &DataTriggerKey,
         declaration: TriggerDeclaration,
         template: Option<RunTemplate>,
         by: &str,
@@ -248,7 +256,7 @@ impl State {
             let pipeline = declaration.pipeline.clone();
             self.emit(
                 ctx,
-                Some(&key.0),
+                Some(project),
                 EventKind::TriggerChanged { pipeline, watched, by: by.to_owned() },
             );
         }
@@ -274,14 +282,20 @@ impl State {
         }
     }
 
-    fn remove_trigger(&mut self, ctx: &mut ApplyContext, key: &DataTriggerKey, by: &str) {
-        self.refuse_pending(ctx, key, |_| true, "the trigger was removed");
+    fn remove_trigger(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key @ (project, _): &DataTriggerKey,
+        by: &str,
+    ) {
+        let every_firing = |_: &DataFiring| true;
+        self.refuse_pending(ctx, key, every_firing, "the trigger was removed");
         let Some(trigger) = self.data_triggers.triggers.get(key) else { return };
         let pipeline = trigger.declaration.pipeline.clone();
 
         self.data_triggers.triggers.remove_mut(key);
         let event = EventKind::TriggerChanged { pipeline, watched: Vec::new(), by: by.to_owned() };
-        self.emit(ctx, Some(&key.0), event);
+        self.emit(ctx, Some(project), event);
     }
 
     pub(crate) fn remove_data_trigger(
@@ -311,6 +325,7 @@ impl State {
         command: SetRepositoryTriggers,
     ) -> Result<CommandReply, CommandError> {
         let SetRepositoryTriggers { repository: key, files } = command;
+        // Only checks that the repository exists.
         self.repository_mut(&key)?;
         self.remove_repository_triggers(ctx, &key, |file| !files.contains_key(file));
 
@@ -322,7 +337,8 @@ impl State {
                 (project.clone(), TriggerOwner::Submitted(declaration.pipeline.clone()));
             self.remove_trigger(ctx, &submitted, &by);
             let owner = TriggerOwner::Repository { repository: repository.clone(), file };
-            self.set_trigger(ctx, &(project.clone(), owner), declaration, None, &by);
+            let run_template = None;
+            self.set_trigger(ctx, &(project.clone(), owner), declaration, run_template, &by);
         }
         Ok(CommandReply::Done)
     }

@@ -51,8 +51,9 @@ impl State {
                 principal,
             )
         };
+        let causing_pipelines = &[];
         let (version, existed) =
-            self.push_dataset_version(ctx, (project, dataset), version, &[])?;
+            self.push_dataset_version(ctx, (project, dataset), version, causing_pipelines)?;
         Ok(CommandReply::Registered { version, existed })
     }
 
@@ -218,7 +219,7 @@ impl State {
     }
 
     /// Returns a version that must stay, with the reason and the remedy. It looks at the version
-    /// `selected`, or else at all versions, which then do not keep each other.
+    /// `selected`, or else at all versions, ignoring those that only the same dataset was made from.
     fn find_needed_version(
         &self,
         dataset: &Dataset,
@@ -237,7 +238,8 @@ impl State {
             })
         };
 
-        // First the reason that nothing lifts, so that users do not remove aliases in vain.
+        // Models come first: their versions are never removed, so users would clear the other
+        // obstacles in vain.
         for model in self.models.values().filter(|model| model.project == *project) {
             let mut versions = model.versions.iter();
             if let Some((needed, derived_number)) =

@@ -58,10 +58,10 @@ impl State {
     }
 
     /// Returns whether a worker of an exclusive task might still be running.
-    pub(crate) fn may_be_running(&self, worker: &Worker, lease_over: bool) -> bool {
+    pub(crate) fn may_be_running(&self, worker: &Worker, is_lease_expired: bool) -> bool {
         let node = self.nodes.get(&worker.node);
         let is_lost = node.is_none_or(|node| node.liveness == Liveness::Lost);
-        worker.phase != WorkerPhase::Released && !(is_lost && lease_over)
+        worker.phase != WorkerPhase::Released && !(is_lost && is_lease_expired)
     }
 
     /// Returns an exclusive attempt that might still be running on `node`, with its lease. If the
@@ -78,9 +78,9 @@ impl State {
         })
     }
 
-    /// Delays every exclusive task by one lease after a re-bootstrap. The cluster does not know
-    /// which attempts were placed after the state was saved, and such attempts stop themselves
-    /// within their lease.
+    /// Delays every exclusive task by one lease after the cluster was re-bootstrapped from a saved
+    /// state. It does not know which attempts were placed after that state was saved, and such
+    /// attempts stop themselves within their lease.
     pub(crate) fn delay_exclusive_tasks(&mut self) {
         let exclusive: Vec<(TaskKey, DurationMs)> =
             self.tasks.keys().filter_map(|key| Some((key.clone(), self.lease_of(key)?))).collect();

@@ -124,7 +124,8 @@ impl State {
         command: &EvictAttempt,
     ) -> Result<CommandReply, CommandError> {
         self.check_current(&command.attempt)?;
-        self.record_stop_request(ctx, &command.attempt, Cause::Error, &command.reason, true);
+        let is_requeued = true;
+        self.record_stop_request(ctx, &command.attempt, Cause::Error, &command.reason, is_requeued);
         Ok(CommandReply::Done)
     }
 
@@ -158,7 +159,8 @@ impl State {
         cause: Cause,
         reason: &str,
     ) {
-        self.record_stop_request(ctx, key, cause, reason, false);
+        let is_requeued = false;
+        self.record_stop_request(ctx, key, cause, reason, is_requeued);
     }
 
     /// Records a stop request as `request_stop` does. If `is_requeued` is set, the task is not at
@@ -204,8 +206,9 @@ impl State {
 
         if self.replaceable.contains_key(&key.task) {
             let outcome = Outcome::Ended { cause, reason: reason.to_owned() };
+            let exit_report = None;
             // Cannot fail: the attempt was just looked up.
-            let _ = self.end_attempt(ctx, key, outcome, None);
+            let _ = self.end_attempt(ctx, key, outcome, exit_report);
         }
     }
 
@@ -219,14 +222,19 @@ impl State {
     ) -> Result<(), CommandError> {
         let AttemptEnd { outcome, reason, is_requeued } =
             self.close_attempt(ctx, key, outcome, exit)?;
-        let backoff =
-            if is_requeued { Some(DurationMs::ZERO) } else { self.retry_after(key, &outcome, 0) };
+        let uncounted_ends = 0;
+        let backoff = if is_requeued {
+            Some(DurationMs::ZERO)
+        } else {
+            self.retry_after(key, &outcome, uncounted_ends)
+        };
 
         match backoff {
             Some(delay) => {
                 let not_before = DurationMs(self.clock.elapsed.0.saturating_add(delay.0));
                 let task = self.task_mut(&key.task)?;
-                // The existing value can only be later after a re-bootstrap.
+                // The existing value can only be later if the cluster was re-bootstrapped from a saved
+                // state, which delays exclusive tasks.
                 task.not_before = task.not_before.max(not_before);
                 self.transition_task(
                     ctx,
@@ -368,7 +376,7 @@ impl State {
     /// Cancels the remaining tasks of a matrix stage that sets `fail_fast`.
     fn fail_fast(&mut self, ctx: &mut ApplyContext, key: &AttemptKey) {
         let Parent::Stage { run, stage } = &key.task.parent else { return };
-        // A reference task is defined by another stage than the one in its key.
+        // A task that a gate added is defined by another stage than the one in its key.
         let defined_by = self.tasks.get(&key.task).and_then(|task| task.stage.as_ref());
         let has_fail_fast = self
             .run(&key.task.project, run)

@@ -1,5 +1,5 @@
 //! Makes commands idempotent by caching their replies, so that a client can safely retry after a
-//! lost response.
+//! lost response. The cache is `State::answers`.
 
 use std::ops::Bound;
 

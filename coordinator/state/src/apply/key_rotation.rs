@@ -9,7 +9,7 @@ use crate::command::{ReencryptSecret, SetEncryptionKey};
 use crate::entity::{CaBundle, Secret};
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 /// Maximum number of wrapped keys in the chain. A coordinator that missed more rotations than this
 /// cannot recover the current key and must be replaced.
@@ -71,7 +71,7 @@ impl State {
 
         self.encryption_keys = Some(keys.into());
         self.authorities = authorities.map(Arc::new);
-        self.emit(ctx, None, EventKind::SealingKeyReplaced { principal });
+        self.emit(ctx, NO_PROJECT, EventKind::SealingKeyReplaced { principal });
         Ok(CommandReply::Done)
     }
 
@@ -80,19 +80,19 @@ impl State {
         &mut self,
         command: ReencryptSecret,
     ) -> Result<CommandReply, CommandError> {
-        let ReencryptSecret { project, name, sealed, key } = command;
-        self.check_current_encryption_key(key)?;
+        let ReencryptSecret { project, name, sealed: ciphertext, key: key_number } = command;
+        self.check_current_encryption_key(key_number)?;
 
         let existing = self.secrets.get_mut(&(project, name.clone()));
         // A secret that was set in the meantime has the current key and a different value, which
         // must not be overwritten.
-        let secret = existing.filter(|secret| secret.key < key);
+        let secret = existing.filter(|secret| secret.key < key_number);
         let secret = secret
             .ok_or_else(|| CommandError::not_found("secret awaiting re-encryption", &name))?;
 
         let secret = Arc::make_mut(secret);
-        secret.sealed = sealed;
-        secret.key = key;
+        secret.sealed = ciphertext;
+        secret.key = key_number;
         Ok(CommandReply::Done)
     }
 }

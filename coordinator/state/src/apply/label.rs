@@ -4,7 +4,7 @@
 use crate::command::LabelNode;
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 use super::taint::fixed_by_token_error;
 
@@ -47,7 +47,7 @@ impl State {
 
         self.node_mut(&name)?.operator_labels.clone_from(&labels);
         let labels = labels.into_iter().map(|(key, value)| format!("{key}={value}")).collect();
-        self.emit(ctx, None, EventKind::NodeLabelled { node: name, labels, principal });
+        self.emit(ctx, NO_PROJECT, EventKind::NodeLabelled { node: name, labels, principal });
         Ok(CommandReply::Done)
     }
 }

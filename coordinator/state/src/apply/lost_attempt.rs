@@ -19,7 +19,8 @@ impl State {
         command: LoseAttempt,
     ) -> Result<CommandReply, CommandError> {
         let LoseAttempt { attempt: key, reason } = command;
-        if self.expire_exclusive_lease(&key)? {
+        let has_already_ended = self.expire_exclusive_lease(&key)?;
+        if has_already_ended {
             return Ok(CommandReply::Done);
         }
         self.check_current(&key)?;
@@ -40,7 +41,8 @@ impl State {
         } else {
             self.stop_abandoned_attempt(ctx, &key, &reason);
             let outcome = Outcome::Ended { cause: Cause::Error, reason };
-            self.end_attempt(ctx, &key, outcome, None)?;
+            let exit_report = None;
+            self.end_attempt(ctx, &key, outcome, exit_report)?;
         }
         Ok(CommandReply::Done)
     }
@@ -59,7 +61,8 @@ impl State {
             self.stop_abandoned_attempt(ctx, &key, &reason);
         }
         let outcome = Outcome::Ended { cause: Cause::Error, reason };
-        self.close_attempt(ctx, &key, outcome, None).map(drop)
+        let exit_report = None;
+        self.close_attempt(ctx, &key, outcome, exit_report).map(drop)
     }
 
     /// Records a stop request for an abandoned attempt, so that its agent stops it if it
@@ -120,7 +123,9 @@ impl State {
     fn would_retry_after_node_loss(&self, key: &AttemptKey, reason: &str) -> bool {
         let Some((_, attempt)) = self.attempt(key) else { return false };
         let outcome = Outcome::Ended { cause: Cause::Error, reason: reason.to_owned() };
+        let uncounted_ends = 1;
         attempt.stop.is_none()
-            && (attempt.is_prefetched() || self.retry_after(key, &outcome, 1).is_some())
+            && (attempt.is_prefetched()
+                || self.retry_after(key, &outcome, uncounted_ends).is_some())
     }
 }

@@ -10,7 +10,7 @@ use crate::command::{CancelMaintenance, DrainNode, PlanMaintenance, SetEligibili
 use crate::entity::{Eligibility, Maintenance, Node, NodeSelector};
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 /// Maximum duration of a maintenance window, and of the drain period before it.
 const DURATION_MAX: DurationMs = DurationMs(366 * 86_400_000);
@@ -96,7 +96,7 @@ impl State {
             every: interval,
         };
         self.maintenance.insert_mut(number, Arc::new(window));
-        self.emit(ctx, None, event);
+        self.emit(ctx, NO_PROJECT, event);
         Ok(CommandReply::Maintenance(number))
     }
 
@@ -106,9 +106,11 @@ impl State {
         command: CancelMaintenance,
     ) -> Result<CommandReply, CommandError> {
         let CancelMaintenance { number, principal } = command;
+        // Only checks that the window exists.
         self.maintenance_window(number)?;
-        self.release_maintenance_nodes(ctx, number, None, &principal)?;
-        self.emit(ctx, None, EventKind::MaintenanceCancelled { number, principal });
+        let next_occurrence = None;
+        self.release_maintenance_nodes(ctx, number, next_occurrence, &principal)?;
+        self.emit(ctx, NO_PROJECT, EventKind::MaintenanceCancelled { number, principal });
         Ok(CommandReply::Done)
     }
 

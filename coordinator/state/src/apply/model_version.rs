@@ -39,6 +39,7 @@ impl State {
                 let outdated = self.newer_registrar(run, &target).is_some();
                 ModelVersion { outdated, ..self.model_version_of(task, content.root) }
             }
+            // `push_model_version` replaces the number 0.
             None => ModelVersion::new(0, content.root, self.clock.wall),
         };
         let version = ModelVersion {
@@ -91,7 +92,8 @@ impl State {
         let mut model = self.model_or_new(&key);
         let model_count = || self.models.keys().filter(|(owner, _)| *owner == project).count();
 
-        // A client's retry of an outdated version adds nothing either.
+        // An outdated version, which comes from an older run, never becomes the latest. So compare
+        // it with the last one, or a client's retry would add it again.
         let repeated =
             model.versions.last().filter(|last| version.outdated && last.root == version.root);
         let limit_error = match repeated.or(model.latest()) {
@@ -151,12 +153,12 @@ impl State {
 
     fn change_notes(
         &mut self,
-        key: &(ProjectName, ModelName),
+        key @ (_, name): &(ProjectName, ModelName),
         number: u64,
         notes: ModelNotes,
     ) -> Result<(), CommandError> {
         let mut model = self.model_or_new(key);
-        let missing = || CommandError::not_found("model version", format!("{}@{number}", key.1));
+        let missing = || CommandError::not_found("model version", format!("{name}@{number}"));
         let version = model.version_mut(number).ok_or_else(missing)?;
 
         if let Some(description) = notes.description {

@@ -14,7 +14,7 @@ use crate::entity::{
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 impl State {
     pub(crate) fn join_node(
@@ -78,7 +78,7 @@ impl State {
         };
 
         self.nodes.insert_mut(name.clone(), Arc::new(node));
-        self.emit(ctx, None, EventKind::NodeJoined { node: name });
+        self.emit(ctx, NO_PROJECT, EventKind::NodeJoined { node: name });
         Ok(CommandReply::Done)
     }
 
@@ -128,7 +128,11 @@ impl State {
 
         if has_reconnected {
             let liveness = Liveness::Ready.as_str().to_owned();
-            self.emit(ctx, None, EventKind::NodeLiveness { node: command.name.clone(), liveness });
+            self.emit(
+                ctx,
+                NO_PROJECT,
+                EventKind::NodeLiveness { node: command.name.clone(), liveness },
+            );
             self.retain_reconnected_attempts(ctx, &command.name);
         }
         if self.records_device_updates() {
@@ -144,6 +148,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetHealth,
     ) -> Result<CommandReply, CommandError> {
+        // Only checks that the node exists.
         self.node_mut(&command.node)?;
         self.record_health(ctx, command.node, command.trouble);
         Ok(CommandReply::Done)
@@ -175,7 +180,7 @@ impl State {
         // A change in the reason text alone emits no event.
         if !previous.keys().eq(reasons.keys()) {
             let reason = reasons.into_values().next().unwrap_or_default();
-            self.emit(ctx, None, EventKind::NodeApart { node: name, why: reason });
+            self.emit(ctx, NO_PROJECT, EventKind::NodeApart { node: name, why: reason });
         }
         Ok(CommandReply::Done)
     }
@@ -196,18 +201,21 @@ impl State {
                 node: name.clone(),
                 device: device.uuid.clone(),
                 trouble: trouble.clone().unwrap_or_default(),
+                // A device with only a warning is still offered to tasks.
                 offered: is_warning,
             };
 
             if was_unhealthy != device.unhealthy.is_some() {
-                self.emit(ctx, None, health_event(&device.unhealthy, false));
+                let is_warning = false;
+                self.emit(ctx, NO_PROJECT, health_event(&device.unhealthy, is_warning));
             }
 
             // Skip warnings for an unhealthy device: the reason why it is withheld is more
             // informative.
             let old_warning = old_device.and_then(|old| old.warning.as_ref());
             if device.unhealthy.is_none() && old_warning != device.warning.as_ref() {
-                self.emit(ctx, None, health_event(&device.warning, true));
+                let is_warning = true;
+                self.emit(ctx, NO_PROJECT, health_event(&device.warning, is_warning));
             }
         }
     }
@@ -254,7 +262,7 @@ impl State {
         }
 
         let message = trouble.clone().unwrap_or_default();
-        self.emit(ctx, None, EventKind::NodeHealth { node: name.clone(), trouble: message });
+        self.emit(ctx, NO_PROJECT, EventKind::NodeHealth { node: name.clone(), trouble: message });
 
         // Requeue prefetched attempts, which can just as well run elsewhere.
         if let Some(trouble) = trouble {
@@ -283,7 +291,11 @@ impl State {
         node.liveness_since = elapsed;
 
         let liveness = command.liveness.as_str().to_owned();
-        self.emit(ctx, None, EventKind::NodeLiveness { node: command.node.clone(), liveness });
+        self.emit(
+            ctx,
+            NO_PROJECT,
+            EventKind::NodeLiveness { node: command.node.clone(), liveness },
+        );
         self.retain_reconnected_attempts(ctx, &command.node);
         Ok(CommandReply::Done)
     }
@@ -323,7 +335,7 @@ impl State {
         let eligibility_name = eligibility.as_str().to_owned();
         self.emit(
             ctx,
-            None,
+            NO_PROJECT,
             EventKind::NodeEligibility {
                 node: name.clone(),
                 eligibility: eligibility_name.clone(),

@@ -1,9 +1,9 @@
 //! Tracks orphans: workers that a node reports but the state does not know.
 //!
 //! Being absent from the state never kills a worker, so an orphan runs until an operator stops it.
-//! The exception is a forgotten attempt of a task that the cluster does know, which is stopped
-//! automatically: it could never complete the task, and it holds resources that the next attempt
-//! needs.
+//! The exception is an attempt that was forgotten when the cluster was re-bootstrapped from an older
+//! state, if that state has its task. It is stopped automatically: it could never complete the task,
+//! and it holds resources that the next attempt needs.
 
 use runyard_types::{Cause, NodeName, WorkerKey};
 
@@ -11,7 +11,7 @@ use crate::command::{SetOrphans, StopOrphan};
 use crate::entity::{StopRequest, WorkerPhase};
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 impl State {
     pub(crate) fn set_orphans(
@@ -36,7 +36,7 @@ impl State {
             node.orphans =
                 listed.iter().map(|key| (key.clone(), previous.remove(key).flatten())).collect();
             let workers = listed.iter().map(ToString::to_string).collect();
-            self.emit(ctx, None, EventKind::NodeOrphans { node: name.clone(), workers });
+            self.emit(ctx, NO_PROJECT, EventKind::NodeOrphans { node: name.clone(), workers });
         }
 
         for worker in self.forgotten_orphans(&name) {
@@ -96,7 +96,7 @@ impl State {
 
         self.emit(
             ctx,
-            None,
+            NO_PROJECT,
             EventKind::OrphanStopping { node: name, worker: worker.to_string(), principal, reason },
         );
         Ok(CommandReply::Done)

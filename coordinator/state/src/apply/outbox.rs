@@ -1,4 +1,5 @@
-//! Fills the outbox from the events of each command, and removes what was delivered.
+//! Fills the outbox of commit statuses, comments and notifications from the events of each command,
+//! and removes what was delivered.
 
 use std::sync::Arc;
 
@@ -91,7 +92,7 @@ impl State {
         }
     }
 
-    /// Returns whether a newer check of the run's pull request has the commit and context of
+    /// Returns whether a newer check of the run's pull request has the commit and status name of
     /// `check`, as after a change of the base branch. The run must not overwrite its status.
     fn is_status_taken(&self, key: &RepositoryRef, run: &Run, check: &CommitCheck) -> bool {
         let newer = run.policy.pull_request().and_then(|pull| {

@@ -5,7 +5,7 @@ use crate::command::{HaltPeer, JoinPeer, RemovePeer, ReplacePeer, SetPeer};
 use crate::entity::{JoinedMember, Peer, PendingReplacement, TokenKind};
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 impl State {
     pub(crate) fn join_peer(
@@ -28,7 +28,7 @@ impl State {
             true
         });
 
-        self.emit(ctx, None, EventKind::PeerJoined { peer: *peer });
+        self.emit(ctx, NO_PROJECT, EventKind::PeerJoined { peer: *peer });
         Ok(CommandReply::Done)
     }
 
@@ -69,7 +69,7 @@ impl State {
             record.ok_or_else(|| CommandError::not_found("peer", format!("{peer:016x}")))?;
 
         record.halted_at = index;
-        self.emit(ctx, None, EventKind::PeerHalted { peer, at_index: index });
+        self.emit(ctx, NO_PROJECT, EventKind::PeerHalted { peer, at_index: index });
         Ok(CommandReply::Done)
     }
 
@@ -105,7 +105,7 @@ impl State {
         self.retain_pending_replacements(|replacement| replacement.by != Some(*peer));
 
         let kind = EventKind::PeerRemoved { peer: *peer, principal: principal.clone() };
-        self.emit(ctx, None, kind);
+        self.emit(ctx, NO_PROJECT, kind);
         Ok(CommandReply::Done)
     }
 

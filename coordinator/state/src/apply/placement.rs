@@ -125,7 +125,8 @@ impl State {
                 from: resume_step,
             },
         );
-        self.transition_task(ctx, &key.task, TaskState::Active, "");
+        let no_reason = "";
+        self.transition_task(ctx, &key.task, TaskState::Active, no_reason);
         Ok(key)
     }
 

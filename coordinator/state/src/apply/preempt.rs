@@ -19,6 +19,7 @@ const PRIORITY_CLASS_WIDTH: i32 = 1_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum PreemptionGround {
     LowerClass,
+    /// The attempt was placed on resources that are reserved for the task.
     Borrower,
     /// The attempt is another user's trial. Only the leader knows the users' shares.
     Trial,
@@ -72,7 +73,8 @@ impl State {
                 wording.preempted(&preemptor, ground.unwrap_or(&wording.higher_priority_ground()));
             let ground = ground.unwrap_or_default().to_owned();
 
-            self.record_stop_request(ctx, victim, Cause::Error, &reason, true);
+            let is_requeued = true;
+            self.record_stop_request(ctx, victim, Cause::Error, &reason, is_requeued);
             let attempt = self.task_mut(&victim.task)?.attempt_mut(victim.number);
             if let Some(stop) = attempt.and_then(|attempt| attempt.stop.as_mut()) {
                 stop.preempted = true;

@@ -159,7 +159,8 @@ impl State {
         match self.quotas.get(project).and_then(|quota| quota.stored) {
             Some(limit) if stored >= limit => {
                 let problem = format!("has {stored} in the blob store, and its quota is {limit}");
-                Err(self.quota_error(project, &problem, ""))
+                let other_remedies = "";
+                Err(self.quota_error(project, &problem, other_remedies))
             }
             _ => Ok(()),
         }

@@ -18,8 +18,14 @@ impl State {
         _ctx: &mut ApplyContext,
         command: AddReferenceTask,
     ) -> Result<CommandReply, CommandError> {
-        let AddReferenceTask { project, run: name, stage, name: added_stage, input, root } =
-            command;
+        let AddReferenceTask {
+            project,
+            run: name,
+            stage,
+            name: added_stage,
+            input: model_input,
+            root: model_root,
+        } = command;
         let run = self.run(&project, &name).ok_or_else(|| CommandError::not_found("run", &name))?;
         if run.state.is_final() {
             return Err(CommandError::precondition(format!(
@@ -60,7 +66,7 @@ impl State {
                     index: if has_matrix { task.key.index } else { None },
                 },
                 priority: run.priority,
-                variant: Some(Box::new((input.clone(), root))),
+                variant: Some(Box::new((model_input.clone(), model_root))),
                 ..task
             })
             .collect();
@@ -72,7 +78,8 @@ impl State {
 
         // The limits on open tasks do not apply, so that a run that was admitted can finish.
         let waiting = keys.len() as u32;
-        self.update_unfinished_task_counts(&project, waiting, 0);
+        let finished = 0;
+        self.update_unfinished_task_counts(&project, waiting, finished);
         self.run_mut(&project, &name)?.stages.insert(
             added_stage.clone(),
             StageProgress { waiting, auxiliary: true, ..StageProgress::default() },

@@ -13,7 +13,7 @@ use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
 
 impl Run {
-    /// Returns the pipelines that a change made by this run goes back to, ending with its own.
+    /// Returns the chain of pipelines whose data triggers led to this run, ending with its own.
     pub(super) fn causes(&self) -> Vec<PipelineName> {
         let earlier = self.policy.firing.iter().flat_map(|firing| &firing.causes);
         earlier.chain([&self.name.pipeline]).cloned().collect()
@@ -24,7 +24,8 @@ impl State {
     /// Registers the outputs of a task that has just succeeded or was restored from the cache.
     pub(super) fn register_outputs(&mut self, ctx: &mut ApplyContext, key: &TaskKey) {
         let Some(run) = key.run().and_then(|run| self.run(&key.project, run)) else { return };
-        // A reference task runs the stage on another model, and its outputs are not the run's.
+        // A task with a `variant` was added by a gate to run the stage on another model, so its
+        // outputs are not the run's.
         let Some(task) = self.tasks.get(key).filter(|task| task.variant.is_none()) else { return };
         let stage = task.stage.as_ref().and_then(|stage| run.pipeline.stage(stage.as_str()));
 
@@ -42,11 +43,11 @@ impl State {
         let run = run.clone();
         for (output, target, content) in to_register {
             let outcome = match self.register(ctx, &run, key, &target, content) {
-                Ok((version, false)) => match self.newer_registrar(&run, &target) {
+                Ok((number, existed)) if existed => RegistrationOutcome::Unchanged(number),
+                Ok((version, _)) => match self.newer_registrar(&run, &target) {
                     Some(newer) => RegistrationOutcome::Outdated { version, newer },
                     None => RegistrationOutcome::Added(version),
                 },
-                Ok((number, true)) => RegistrationOutcome::Unchanged(number),
                 Err(reason) => RegistrationOutcome::Skipped(reason),
             };
             let registration = Registration { target, outcome };
@@ -157,7 +158,8 @@ impl State {
     fn made_from(&self, run: &Run, task: &TaskKey) -> Vec<Ancestor> {
         let task_stage: BTreeSet<_> =
             self.tasks.get(task).and_then(|task| task.stage.clone()).into_iter().collect();
-        let source_stages = &run.pipeline.lenders(&task_stage) | &task_stage;
+        let stages_with_used_results = run.pipeline.lenders(&task_stage);
+        let source_stages = &stages_with_used_results | &task_stage;
 
         let mut ancestors = BTreeSet::new();
         for stage in run.pipeline.stages.iter().filter(|stage| source_stages.contains(&stage.name))

@@ -1,8 +1,9 @@
 //! The only writer of model aliases and of what deployments serve.
 //!
-//! Every cause asks [`policy`] first. `alias_targets` then has the one function that writes an
-//! alias, and `revision` the one that sets the serving revision. `settle` runs after each command,
-//! and ends the releases whose stages have ended. `docs/reference/releases.md` states the rules.
+//! Every change, whether by a gate, a stage, a person or a rollback, asks [`policy`] first.
+//! `alias_targets` then has the one function that writes an alias, and `revision` the one that sets
+//! the serving revision. `settle` runs after each command, and ends the releases whose stages have
+//! ended. `docs/reference/releases.md` states the rules.
 
 mod age;
 mod alarm;

@@ -6,7 +6,7 @@ use crate::command::RemoveNode;
 use crate::entity::Liveness;
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 impl State {
     /// Applies `RemoveNode`. The node cannot return, so its resources are released and its attempts
@@ -51,7 +51,8 @@ impl State {
             if self.attempt(&key.attempt).is_some_and(|(_, attempt)| attempt.outcome.is_none()) {
                 self.stop_abandoned_attempt(ctx, &key.attempt, &reason);
                 let outcome = Outcome::Ended { cause: Cause::Error, reason: reason.clone() };
-                self.end_attempt(ctx, &key.attempt, outcome, None)?;
+                let exit_report = None;
+                self.end_attempt(ctx, &key.attempt, outcome, exit_report)?;
             }
         }
 
@@ -64,12 +65,13 @@ impl State {
 
         self.remove_node_from_windows(name);
         self.nodes.remove_mut(name);
+        let abandoned_workers = workers.len() as u32;
         let kind = EventKind::NodeRemoved {
             node: name.clone(),
             principal: principal.clone(),
-            gave_up: workers.len() as u32,
+            gave_up: abandoned_workers,
         };
-        self.emit(ctx, None, kind);
+        self.emit(ctx, NO_PROJECT, kind);
         Ok(CommandReply::Done)
     }
 }

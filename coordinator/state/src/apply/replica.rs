@@ -47,16 +47,16 @@ impl State {
         project: &ProjectName,
         replica: &ArchivedReplica,
     ) -> Result<(), CommandError> {
-        let ArchivedReplica { task: key, to, copy, .. } = replica;
+        let ArchivedReplica { task: key, to: last_attempt, copy: digest_when_copied, .. } = replica;
         let task = self.tasks.get(key).filter(|task| task.key.project == *project);
         let task = task.ok_or_else(|| CommandError::not_found("replica", key))?;
 
-        if self.last_archivable_attempt(task).is_none_or(|last| last < *to) {
+        if self.last_archivable_attempt(task).is_none_or(|last| last < *last_attempt) {
             return Err(CommandError::precondition(format!(
                 "cannot archive {key}: it still has pending work"
             )));
         }
-        if self.archived_attempts_digest(task, *to) != *copy {
+        if self.archived_attempts_digest(task, *last_attempt) != *digest_when_copied {
             return Err(CommandError::precondition(format!(
                 "{key} received more metrics after it was copied to the archive"
             )));
@@ -65,11 +65,12 @@ impl State {
     }
 
     pub(super) fn remove_archived_replica(&mut self, replica: ArchivedReplica) {
-        let ArchivedReplica { task: key, to, offset, .. } = replica;
+        let ArchivedReplica { task: key, to: last_attempt, offset, .. } = replica;
         let Ok(task) = self.task_mut(&key) else { return };
-        if to < task.newest_attempt_number() || !task.state.is_final() {
-            task.attempts.retain(|attempt| attempt.number > to);
-            task.archived_attempts = Some(Box::new(ArchivedAttempts { attempts: to, offset }));
+        if last_attempt < task.newest_attempt_number() || !task.state.is_final() {
+            task.attempts.retain(|attempt| attempt.number > last_attempt);
+            task.archived_attempts =
+                Some(Box::new(ArchivedAttempts { attempts: last_attempt, offset }));
             return;
         }
 

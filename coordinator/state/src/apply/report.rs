@@ -59,7 +59,9 @@ impl State {
                 self.advance_phase(key, phase, WorkerPhase::Running, port, has_ended)?
             }
             WorkerStep::Finished => {
-                self.advance_phase(key, phase, WorkerPhase::Finished, 0, false)?
+                // A worker may finish even after its attempt has ended.
+                let (no_port, is_too_late) = (0, false);
+                self.advance_phase(key, phase, WorkerPhase::Finished, no_port, is_too_late)?
             }
             WorkerStep::Released => self.release_worker(key, phase)?,
             WorkerStep::Wedged { reason } => {
@@ -123,11 +125,11 @@ impl State {
         from: WorkerPhase,
         to: WorkerPhase,
         port: u16,
-        has_ended: bool,
+        is_too_late: bool,
     ) -> Result<(), CommandError> {
         // Once its attempt has ended, a gang's worker may not start. It may only finish and be
         // released.
-        if from >= to || has_ended {
+        if from >= to || is_too_late {
             return Err(already_past_error(key, from));
         }
 
@@ -219,7 +221,8 @@ impl State {
                     reason: "its workers were released without a result".to_owned(),
                 },
             };
-            return self.end_attempt(ctx, &key.attempt, outcome, None);
+            let exit_report = None;
+            return self.end_attempt(ctx, &key.attempt, outcome, exit_report);
         }
 
         // A gang runs whole or not at all, so stop the other workers once one is gone.
@@ -244,8 +247,8 @@ impl State {
         Ok(())
     }
 
-    /// Removes the attempt from `unsettled` once it has ended, its workers are released and their
-    /// logs are complete.
+    /// Removes the attempt from `unsettled_attempts` once it has ended, its workers are released and
+    /// their logs are complete.
     pub(super) fn mark_settled_if_done(&mut self, key: &runyard_types::AttemptKey) {
         let is_settled = self.attempt(key).is_none_or(|(_, attempt)| {
             attempt.outcome.is_some()

@@ -48,8 +48,10 @@ impl State {
                 "resumed"
             }
             RepositoryChange::Remove => {
+                // Only checks that the repository exists.
                 self.repository_mut(&key)?;
-                self.remove_repository_triggers(ctx, &key, |_| true);
+                let every_file = |_: &String| true;
+                self.remove_repository_triggers(ctx, &key, every_file);
                 self.ci.repositories.remove_mut(&key);
                 "removed"
             }
@@ -145,8 +147,9 @@ impl State {
                 PollUpdate::Schedules(schedules) => repository.schedules = schedules,
                 PollUpdate::Decision(decision) => repository.record_decision(now, decision),
                 PollUpdate::NotifySecrets(secrets) => {
+                    let (project, _) = &key;
                     for secret in secrets {
-                        self.ci.notify_secrets.insert_mut((key.0.clone(), secret));
+                        self.ci.notify_secrets.insert_mut((project.clone(), secret));
                     }
                 }
                 PollUpdate::KnowsRefs => repository.knows_refs = true,
@@ -184,16 +187,16 @@ impl State {
 
     pub(super) fn repository_mut(
         &mut self,
-        key: &RepositoryRef,
+        key @ (_, name): &RepositoryRef,
     ) -> Result<&mut Repository, CommandError> {
         let repository = self.ci.repositories.get_mut(key).map(Arc::make_mut);
-        repository.ok_or_else(|| CommandError::not_found("repository", &key.1))
+        repository.ok_or_else(|| CommandError::not_found("repository", name))
     }
 }
 
 impl Repository {
     pub(super) fn record_decision(&mut self, at: TimestampMs, decision: TriggerDecision) {
-        // A poll that fails halfway is repeated.
+        // Drop an identical decision, because a poll that fails halfway is repeated.
         self.decisions.retain(|old| *old != TriggerDecision { at: old.at, ..decision.clone() });
         self.decisions.push_back(TriggerDecision { at, ..decision });
 

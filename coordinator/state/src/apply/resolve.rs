@@ -92,6 +92,7 @@ impl State {
     ) -> Result<(), CommandError> {
         self.check_resolution(key, &resolution)?;
 
+        let no_reason = "";
         match resolution {
             Resolution::RequestApproval => self.request_approval(ctx, key)?,
             Resolution::Queue { content_key, inputs, env, reason } => {
@@ -103,7 +104,7 @@ impl State {
                 task.inputs = inputs;
                 task.env = env.into();
                 task.cache_reason = reason.into();
-                self.transition_task(ctx, key, TaskState::Queued, "");
+                self.transition_task(ctx, key, TaskState::Queued, no_reason);
             }
             Resolution::Restore { content_key, inputs, result, reason } => {
                 let task = self.task_mut(key)?;
@@ -123,7 +124,7 @@ impl State {
             Resolution::Begin { inputs } => {
                 self.task_mut(key)?.inputs = inputs;
                 self.emit(ctx, Some(&key.project), EventKind::TaskStarted { task: key.clone() });
-                self.transition_task(ctx, key, TaskState::Active, "");
+                self.transition_task(ctx, key, TaskState::Active, no_reason);
             }
             Resolution::Skip { reason } => {
                 self.transition_task(ctx, key, TaskState::Skipped, &reason)

@@ -63,7 +63,8 @@ impl State {
         let reruns = rerun_stages.iter().flat_map(|stage| self.stage_tasks(project, name, stage));
         keys.extend(reruns.filter(|task| task.trial().is_none()).map(|task| task.key.clone()));
 
-        // A built-in stage that was skipped with the stages that need it runs with them again.
+        // A built-in stage that prepares an input is skipped with the stages that need it, so it is
+        // retried with them.
         let retried = keys.iter().filter_map(|key| self.tasks.get(key)?.stage.clone()).collect();
         for stage in run.pipeline.preparations_of(&retried) {
             let tasks = self.stage_tasks(project, name, &stage);
@@ -95,7 +96,8 @@ impl State {
         self.check_run_limits(project, keys.len() as u32)?;
 
         self.join_groups(run);
-        self.update_unfinished_run_count(project, true);
+        let is_opening = true;
+        self.update_unfinished_run_count(project, is_opening);
         let retried_by = self.records_retrying_user().then(|| principal.to_owned());
         let entity = self.run_mut(project, name)?;
         entity.retried_by = retried_by;
@@ -104,7 +106,7 @@ impl State {
         entity.ended_at = None;
         entity.cancelled = None;
         entity.retries = entity.retries.saturating_add(1);
-        // It may have been cancelled while it was held.
+        // The run may have been cancelled before it could start, and then has no pinned models yet.
         self.pin_models(project, name);
 
         let kind = EventKind::RunRetried {
@@ -160,7 +162,8 @@ impl State {
         task.cached &= !emits_rerun_events;
         task.cache_reason = Default::default();
 
-        self.transition_task(ctx, key, TaskState::Waiting, "");
+        let no_reason = "";
+        self.transition_task(ctx, key, TaskState::Waiting, no_reason);
         Ok(())
     }
 

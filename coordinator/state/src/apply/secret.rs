@@ -16,12 +16,12 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetSecret,
     ) -> Result<CommandReply, CommandError> {
-        let SetSecret { project, name, sealed, key: sealing_key, principal } = command;
-        self.check_current_encryption_key(sealing_key)?;
+        let SetSecret { project, name, sealed: ciphertext, key: key_number, principal } = command;
+        self.check_current_encryption_key(key_number)?;
 
         let key = (project, name);
         let previous_revision = self.secrets.get(&key).map_or(0, |secret| secret.revision);
-        let project = &key.0;
+        let (project, name) = &key;
 
         // Updating an existing secret does not count against the limit.
         if previous_revision == 0 {
@@ -39,8 +39,8 @@ impl State {
         let revision = previous_revision + 1;
         let set_at = self.clock.wall;
         let set_by = principal.clone();
-        let secret = Secret { sealed, set_by, set_at, revision, key: sealing_key };
-        let name = key.1.to_string();
+        let secret = Secret { sealed: ciphertext, set_by, set_at, revision, key: key_number };
+        let name = name.to_string();
         self.emit(ctx, Some(project), EventKind::SecretSet { name, revision, principal });
         self.secrets.insert_mut(key, secret.into());
         Ok(CommandReply::Done)
@@ -53,13 +53,14 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let RemoveSecret { project, name, principal } = command;
         let key = (project, name);
+        let (project, name) = &key;
         if !self.secrets.remove_mut(&key) {
-            return Err(CommandError::not_found("secret", &key.1));
+            return Err(CommandError::not_found("secret", name));
         }
 
         self.ci.notify_secrets.remove_mut(&key);
-        let name = key.1.to_string();
-        self.emit(ctx, Some(&key.0), EventKind::SecretRemoved { name, principal });
+        let name = name.to_string();
+        self.emit(ctx, Some(project), EventKind::SecretRemoved { name, principal });
         Ok(CommandReply::Done)
     }
 }

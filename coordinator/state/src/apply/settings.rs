@@ -6,7 +6,7 @@ use crate::command::{RecordBackup, SetSettings};
 use crate::entity::{BackupSchedule, BackupStatus, ClusterSettings};
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 /// Minimum and maximum interval between scheduled backups.
 const BACKUP_INTERVAL_RANGE: (DurationMs, DurationMs) =
@@ -38,13 +38,8 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetSettings,
     ) -> Result<CommandReply, CommandError> {
-        let SetSettings {
-            backups,
-            oldest_agent,
-            allows_two_voters: allows_two,
-            expected_revision,
-            principal,
-        } = command;
+        let SetSettings { backups, oldest_agent, allows_two_voters, expected_revision, principal } =
+            command;
         let revision = self.settings.revision;
         if expected_revision != revision {
             return Err(CommandError::conflict(format!(
@@ -54,8 +49,7 @@ impl State {
         }
         check_backup_schedule(&backups)?;
 
-        let settings =
-            ClusterSettings { revision, backups, oldest_agent, allows_two_voters: allows_two };
+        let settings = ClusterSettings { revision, backups, oldest_agent, allows_two_voters };
         if settings == self.settings {
             return Ok(CommandReply::Done);
         }
@@ -65,10 +59,14 @@ impl State {
         if backups != previous.backups {
             let BackupSchedule { every, keep } = backups;
             let principal = principal.clone();
-            self.emit(ctx, None, EventKind::BackupsScheduled { every, keep, principal });
+            self.emit(ctx, NO_PROJECT, EventKind::BackupsScheduled { every, keep, principal });
         }
         if oldest_agent != previous.oldest_agent {
-            self.emit(ctx, None, EventKind::OldestAgentSet { oldest: oldest_agent, principal });
+            self.emit(
+                ctx,
+                NO_PROJECT,
+                EventKind::OldestAgentSet { oldest: oldest_agent, principal },
+            );
             let nodes: Vec<NodeName> = self.nodes.keys().cloned().collect();
             nodes.iter().for_each(|node| self.enforce_minimum_agent_version(ctx, node));
         }
@@ -90,14 +88,14 @@ impl State {
                 let event =
                     EventKind::BackupMade { file: backup.file.clone(), bytes: backup.bytes };
                 self.backups = BackupStatus { last_completed: Some(backup), trouble: None };
-                self.emit(ctx, None, event);
+                self.emit(ctx, NO_PROJECT, event);
             }
             RecordBackup::Failed { reason } => {
                 if self.backups.trouble.as_ref() == Some(&reason) {
                     return CommandReply::Done;
                 }
                 self.backups.trouble = Some(reason.clone());
-                self.emit(ctx, None, EventKind::BackupFailed { reason });
+                self.emit(ctx, NO_PROJECT, EventKind::BackupFailed { reason });
             }
         }
         CommandReply::Done

@@ -53,7 +53,7 @@ impl State {
         self.remember_submission(&command.idempotency, &name);
 
         let mut pipeline = command.pipeline;
-        // Shares are not isolated from each other, so untrusted code gets a device of its own.
+        // GPU shares are not isolated from each other, so untrusted code gets a device of its own.
         if command.policy.is_fork() {
             pipeline
                 .stages
@@ -99,7 +99,7 @@ impl State {
             alias_moves: BTreeMap::new(),
         };
 
-        // Like any retry, that of an archived run only queues.
+        // A resubmitted archived run is a retry, and a retry cancels no other runs.
         if run.resubmits.is_none() {
             self.replace_runs(ctx, &run);
         }
@@ -109,7 +109,8 @@ impl State {
 
         let kind = EventKind::RunSubmitted { run: name.clone(), principal: run.principal.clone() };
         self.emit(ctx, Some(&command.project), kind);
-        self.update_unfinished_run_count(&command.project, true);
+        let is_opening = true;
+        self.update_unfinished_run_count(&command.project, is_opening);
         if let Some(change) = command.data_trigger {
             self.change_data_trigger(ctx, &run, change);
         }
@@ -153,7 +154,8 @@ impl State {
                 waiting += 1;
             }
 
-            self.update_unfinished_task_counts(project, waiting, 0);
+            let finished = 0;
+            self.update_unfinished_task_counts(project, waiting, finished);
             stages
                 .insert(stage.name.clone(), StageProgress { waiting, ..StageProgress::default() });
             if stage.needs.is_empty() && waiting > 0 {
@@ -275,7 +277,8 @@ impl State {
             let until = DurationMs(self.clock.elapsed.0.saturating_add(extension_ms));
             if let Some(record) = self.submissions.get_mut(&key) {
                 record.until = until;
-                self.submission_expiries.insert_mut((until, key.0, key.1));
+                let (principal, uid) = key;
+                self.submission_expiries.insert_mut((until, principal, uid));
             }
         }
     }

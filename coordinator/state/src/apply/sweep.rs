@@ -1,4 +1,5 @@
 //! Applies `AdvanceSweep`: creates a sweep's trials, stops them at rungs, and ends the sweep.
+//! A rung is a training step at which trials are compared for early stopping.
 
 use std::sync::Arc;
 
@@ -48,7 +49,8 @@ impl State {
                 self.transition_task(ctx, &key, TaskState::Succeeded, &reason);
             }
             SweepStep::Fail { cause, reason } => {
-                self.cancel_trials(ctx, &key, |_| true, "the sweep has failed");
+                let every_trial = |_: &Task| true;
+                self.cancel_trials(ctx, &key, every_trial, "the sweep has failed");
                 let state =
                     TaskState::from_outcome(&Outcome::Ended { cause, reason: String::new() });
                 self.transition_task(ctx, &key, state, &reason);
@@ -156,7 +158,8 @@ impl State {
         };
 
         self.tasks.insert_mut(key.clone(), Arc::new(task));
-        self.update_unfinished_task_counts(&key.project, 1, 0);
+        let (opened, finished) = (1, 0);
+        self.update_unfinished_task_counts(&key.project, opened, finished);
         self.progress_mut(&key).ok_or_else(missing)?.waiting += 1;
 
         if let Some(step) = stopped_at {
@@ -200,6 +203,7 @@ impl State {
         reason: &str,
     ) {
         let Parent::Stage { run, stage } = &sweep_key.parent else { return };
+        // The stage's first task is the sweep task itself.
         let trials = self.stage_tasks(&sweep_key.project, run, stage).skip(1);
         let selected = trials.filter(|task| !task.state.is_final() && is_selected(task));
         for key in selected.map(|task| task.key.clone()).collect::<Vec<_>>() {

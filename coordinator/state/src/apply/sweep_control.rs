@@ -181,7 +181,8 @@ fn extended_limits(
     let is_cut_short = sweep.stop.is_some() && command.trials > 0;
     let base = if is_cut_short { sweep.trials_created } else { sweep.trials };
     let trials = base.saturating_add(command.trials);
-    let limit = Tune::TRIALS_MAX.saturating_sub(tune.confirm);
+    let confirmation_runs = tune.confirm;
+    let limit = Tune::TRIALS_MAX.saturating_sub(confirmation_runs);
     if trials > limit {
         return Err(cannot_extend(
             wording,

@@ -8,7 +8,7 @@ use runyard_types::{NodeName, Taint};
 use crate::command::TaintNode;
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 /// Maximum number of operator taints per node.
 const TAINTS_MAX: usize = 64;
@@ -57,7 +57,7 @@ impl State {
 
         self.node_mut(&name)?.taints.clone_from(&taints);
         let taints = taints.into_iter().map(String::from).collect();
-        self.emit(ctx, None, EventKind::NodeTainted { node: name, taints, principal });
+        self.emit(ctx, NO_PROJECT, EventKind::NodeTainted { node: name, taints, principal });
         Ok(CommandReply::Done)
     }
 }

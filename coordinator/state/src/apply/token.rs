@@ -8,7 +8,7 @@ use crate::command::{BindToken, CreateToken, RaiseTokenAlarm, RevokeToken};
 use crate::entity::{JoinBinding, JoinedMember, Token, TokenKind};
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 /// How long a used, revoked or expired token is retained, so that a rejection can say why and who
 /// joined with it.
@@ -74,7 +74,11 @@ impl State {
 
         self.purge_invalid_tokens(&id);
         self.tokens.insert_mut(id.clone(), token);
-        self.emit(ctx, None, EventKind::TokenCreated { id, kind: kind.to_owned(), principal });
+        self.emit(
+            ctx,
+            NO_PROJECT,
+            EventKind::TokenCreated { id, kind: kind.to_owned(), principal },
+        );
     }
 
     /// Removes the long-invalid tokens among those that follow `new_id` in ID order. IDs are random,
@@ -84,7 +88,7 @@ impl State {
             return;
         }
 
-        // Use `newest`, not `wall`, so that a clock that jumped ahead and was corrected does not
+        // Use the unadjusted wall time, so that a clock that jumped ahead and was corrected does not
         // make all tokens look expired.
         let now = self.clock.newest;
         let is_purgeable = |token: &Token| {
@@ -179,7 +183,7 @@ impl State {
             address,
             times,
         };
-        self.emit(ctx, None, event);
+        self.emit(ctx, NO_PROJECT, event);
         Ok(CommandReply::Done)
     }
 
@@ -197,11 +201,16 @@ impl State {
         let requester = self.requester(principal);
         if requester.by_token {
             self.check_requester_is_admin(&requester, token.project.as_ref())?;
-            self.check_admin_token_remains(&requester, &token.name, |other| other.id != *id)?;
+            let survives = |other: &Token| other.id != *id;
+            self.check_admin_token_remains(&requester, &token.name, survives)?;
         }
 
         self.invalidate_token(id, |token| token.revoked = true);
-        self.emit(ctx, None, EventKind::TokenRevoked { id: id.clone(), principal: requester.name });
+        self.emit(
+            ctx,
+            NO_PROJECT,
+            EventKind::TokenRevoked { id: id.clone(), principal: requester.name },
+        );
         Ok(CommandReply::Done)
     }
 }

@@ -1,12 +1,12 @@
-//! Records the root of a project's tracking data.
+//! Records the root of the tree that holds what MLflow clients have logged to a project.
 
 use crate::command::SetTrackingRoot;
 use crate::error::CommandError;
 use crate::state::{CommandReply, State};
 
 impl State {
-    /// Applies `SetTrackingRoot`. It emits no event, because a run that logs commits every few
-    /// seconds.
+    /// Applies `SetTrackingRoot`. It emits no event, because the root changes every few seconds while
+    /// a run is logging.
     pub(crate) fn set_tracking_root(
         &mut self,
         SetTrackingRoot { project, from, to }: SetTrackingRoot,

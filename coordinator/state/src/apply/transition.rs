@@ -49,10 +49,9 @@ impl State {
             TaskState::Active => self.active.insert_mut(key.clone()),
             _ => {}
         }
-        match (from.is_final(), to.is_final()) {
-            (false, true) => self.update_unfinished_task_counts(&key.project, 0, 1),
-            (true, false) => self.update_unfinished_task_counts(&key.project, 1, 0),
-            _ => {}
+        if from.is_final() != to.is_final() {
+            let (opened, finished) = if to.is_final() { (0, 1) } else { (1, 0) };
+            self.update_unfinished_task_counts(&key.project, opened, finished);
         }
 
         let kind = match to {
@@ -168,7 +167,8 @@ impl State {
 
         entity.state = state;
         entity.ended_at = Some(wall);
-        self.update_unfinished_run_count(project, false);
+        let is_opening = false;
+        self.update_unfinished_run_count(project, is_opening);
         self.leave_groups(project, run);
 
         let kind =

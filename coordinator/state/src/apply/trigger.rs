@@ -1,4 +1,4 @@
-//! Triggered runs: one run per trigger key, releases in commit order, and approvals.
+//! Runs that repositories trigger: one run per event, releases in commit order, and approvals.
 
 use runyard_types::RunName;
 
@@ -8,8 +8,8 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// Number of trigger keys that a repository remembers. A key matters only while its ref is being
-/// handled, or if the ref returns to that commit.
+/// Number of events' deduplication keys that a repository remembers in `started`. A key matters only
+/// while its ref is being handled, or if the ref returns to that commit.
 const KEYS_MAX: usize = 5_000;
 
 impl State {
@@ -134,7 +134,8 @@ impl State {
 
         self.queue_status(&key, check);
         self.queue_comment(&key, number);
-        self.emit(ctx, Some(&key.0), EventKind::GateChangesApproved { run, principal });
+        let (project, _) = &key;
+        self.emit(ctx, Some(project), EventKind::GateChangesApproved { run, principal });
         Ok(CommandReply::Done)
     }
 }

@@ -7,7 +7,7 @@ use crate::command::{BeginUpgrade, ControlUpgrade, StepUpgrade, UpgradeAction, U
 use crate::entity::{NodeUpgrade, NodeUpgradeOrder, Upgrade, UpgradeState};
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 impl State {
     pub(crate) fn begin_upgrade(
@@ -19,13 +19,13 @@ impl State {
             version,
             programs: binaries,
             nodes,
-            batch,
-            settle,
-            within: timeout,
+            batch: batch_size,
+            settle: settle_time,
+            within: takeover_timeout,
             principal,
         } = command;
         self.upgrade.as_deref().map_or(Ok(()), check_upgrade_finished)?;
-        if binaries.is_empty() || nodes.is_empty() || batch == 0 {
+        if binaries.is_empty() || nodes.is_empty() || batch_size == 0 {
             let message =
                 "an upgrade needs a binary, at least one node, and a batch size of at least 1"
                     .to_owned();
@@ -35,9 +35,9 @@ impl State {
         let mut upgrade = Upgrade {
             version,
             programs: binaries,
-            batch,
-            settle,
-            within: timeout,
+            batch: batch_size,
+            settle: settle_time,
+            within: takeover_timeout,
             state: UpgradeState::Running,
             reason: String::new(),
             principal,
@@ -64,7 +64,7 @@ impl State {
 
         self.upgrade = Some(Arc::new(upgrade));
         self.emit_upgrade_event(ctx, None);
-        self.end_upgrade(ctx);
+        self.finish_upgrade_if_done(ctx);
         Ok(CommandReply::Done)
     }
 
@@ -123,7 +123,7 @@ impl State {
         let upgrade = self.upgrade_mut()?;
         let upgrading = upgrade.upgrading_nodes().count();
         let state = upgrade.state;
-        let batch = upgrade.batch as usize;
+        let batch_size = upgrade.batch as usize;
         let node = upgrade
             .nodes
             .get_mut(&name)
@@ -131,7 +131,7 @@ impl State {
 
         let next = match (&*node, step) {
             (NodeUpgrade::Waiting, UpgradeStep::Ask)
-                if state == UpgradeState::Running && upgrading < batch =>
+                if state == UpgradeState::Running && upgrading < batch_size =>
             {
                 NodeUpgrade::Asked(NodeUpgradeOrder {
                     number: ctx.index,
@@ -169,7 +169,7 @@ impl State {
             let outcome = next.as_str().to_owned();
             let reason = next.reason().to_owned();
             let node = name.clone();
-            self.emit(ctx, None, EventKind::NodeUpgraded { node, version, outcome, reason });
+            self.emit(ctx, NO_PROJECT, EventKind::NodeUpgraded { node, version, outcome, reason });
         }
 
         if let NodeUpgrade::Failed { reason } = next {
@@ -180,7 +180,7 @@ impl State {
                 self.emit_upgrade_event(ctx, None);
             }
         }
-        self.end_upgrade(ctx);
+        self.finish_upgrade_if_done(ctx);
         Ok(CommandReply::Done)
     }
 
@@ -190,7 +190,7 @@ impl State {
     }
 
     /// Marks the upgrade as done if no node is waiting, in progress or failed.
-    fn end_upgrade(&mut self, ctx: &mut ApplyContext) {
+    fn finish_upgrade_if_done(&mut self, ctx: &mut ApplyContext) {
         let Some(upgrade) = self.upgrade.as_mut() else { return };
         let is_final =
             |node: &NodeUpgrade| matches!(node, NodeUpgrade::Done | NodeUpgrade::Left { .. });
@@ -215,7 +215,7 @@ impl State {
             reason: upgrade.reason.clone(),
             principal: principal.unwrap_or_else(|| upgrade.principal.clone()),
         };
-        self.emit(ctx, None, kind);
+        self.emit(ctx, NO_PROJECT, kind);
     }
 }
 

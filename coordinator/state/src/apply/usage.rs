@@ -71,7 +71,9 @@ impl State {
         let first_day = from.0 / USAGE_DAY.0;
         let from = TimestampMs(first_day * USAGE_DAY.0).max(self.usage.since.unwrap_or_default());
         let mut by_account: BTreeMap<UsageAccount, UsageTotals> = BTreeMap::new();
-        for ((_, account), totals) in self.usage.days.iter().filter(|(key, _)| key.0 >= first_day) {
+        for ((_, account), totals) in
+            self.usage.days.iter().filter(|((day, _), _)| *day >= first_day)
+        {
             *by_account.entry(account.clone()).or_default() += *totals;
         }
 
@@ -194,8 +196,9 @@ impl UsageLedger {
 
     /// Drops a day for all accounts, so that the remaining days stay comparable.
     fn drop_oldest_day(&mut self) {
-        let Some(oldest) = self.days.first().map(|(key, _)| key.0) else { return };
-        let keys: Vec<_> = self.days.keys().take_while(|key| key.0 == oldest).cloned().collect();
+        let Some(oldest) = self.days.first().map(|((day, _), _)| *day) else { return };
+        let keys: Vec<_> =
+            self.days.keys().take_while(|(day, _)| *day == oldest).cloned().collect();
         for key in keys {
             self.days.remove_mut(&key);
         }

@@ -6,7 +6,10 @@ use crate::command::{IssueToken, RemoveUser, SetUser};
 use crate::entity::{Grants, Role, Token, TokenKind, User};
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
+
+/// The scope of a role that is not limited to one project.
+const ALL_PROJECTS: Option<&ProjectName> = None;
 
 impl State {
     /// Returns the current permissions of a token: its user's roles, limited to the token's role
@@ -88,13 +91,13 @@ impl State {
                 None => changes.push(format!("no role {scope}")),
             }
         } else {
-            self.check_requester_is_admin(&requester, None)?;
+            self.check_requester_is_admin(&requester, ALL_PROJECTS)?;
         }
 
         // Disabling a user affects all projects. Check even if nothing changes, so that an
         // unauthorized caller cannot learn the current value.
         if disabled.is_some() {
-            self.check_requester_is_admin(&requester, None)?;
+            self.check_requester_is_admin(&requester, ALL_PROJECTS)?;
         }
         if let Some(disabled) = disabled.filter(|disabled| *disabled != user.disabled) {
             user.disabled = disabled;
@@ -111,7 +114,11 @@ impl State {
 
         self.users.insert_mut(name.clone(), user);
         let change = changes.join(", ");
-        self.emit(ctx, None, EventKind::UserChanged { name, change, principal: requester.name });
+        self.emit(
+            ctx,
+            NO_PROJECT,
+            EventKind::UserChanged { name, change, principal: requester.name },
+        );
         Ok(CommandReply::Done)
     }
 
@@ -122,7 +129,7 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let RemoveUser { name, principal } = command;
         let requester = self.requester(&principal);
-        self.check_requester_is_admin(&requester, None)?;
+        self.check_requester_is_admin(&requester, ALL_PROJECTS)?;
         if !self.users.contains_key(&name) {
             return Err(CommandError::not_found("user", &name));
         }
@@ -138,7 +145,7 @@ impl State {
             self.invalidate_token(&id, |token| token.revoked = true);
         }
 
-        self.emit(ctx, None, EventKind::UserRemoved { name, principal: requester.name });
+        self.emit(ctx, NO_PROJECT, EventKind::UserRemoved { name, principal: requester.name });
         Ok(CommandReply::Done)
     }
 
@@ -156,6 +163,7 @@ impl State {
         check_may_issue_token_for(&requester, owner, project.as_ref())?;
 
         let token = self.new_token(id, TokenKind::User, user, hash, ttl)?;
+        // The flag lets the token be purged once invalid, and older state versions do not store it.
         let is_issued = self.purges_invalid_tokens();
         self.put_token(ctx, Token { role, project, is_issued, ..token }, requester.name);
         Ok(CommandReply::Done)
@@ -215,7 +223,7 @@ impl State {
 
         let is_cluster_admin = |token: &&Token| {
             token.expires_at.is_none_or(|at| at > self.clock.wall)
-                && self.grants_of(token).role_in(None) == Some(Role::Admin)
+                && self.grants_of(token).role_in(ALL_PROJECTS) == Some(Role::Admin)
         };
         let (remaining, lost): (Vec<&Token>, Vec<&Token>) =
             self.tokens.values().filter(is_cluster_admin).partition(|token| survives(token));
@@ -262,7 +270,7 @@ fn check_may_issue_token_for(
             && grants.projects.keys().all(|granted| Some(granted) == project)
     };
     if !requester.by_token
-        || requester.grants.role_in(None) == Some(Role::Admin)
+        || requester.grants.role_in(ALL_PROJECTS) == Some(Role::Admin)
         || requester.name == user.name
         || is_limited_to_project(&user.grants)
     {

@@ -3,7 +3,7 @@
 use crate::command::SetVersion;
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, CommandReply, NO_PROJECT, State};
 
 impl State {
     pub(crate) fn set_version(
@@ -54,7 +54,7 @@ impl State {
         }
         self.start_retention();
 
-        self.emit(ctx, None, EventKind::VersionRaised { from, to: version, principal });
+        self.emit(ctx, NO_PROJECT, EventKind::VersionRaised { from, to: version, principal });
         Ok(CommandReply::Done)
     }
 }

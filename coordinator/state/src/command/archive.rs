@@ -37,6 +37,7 @@ pub struct ArchiveRuns {
 pub struct ArchivedReplica {
     pub task: TaskKey,
     /// The number of the last attempt to archive.
+    #[serde(rename = "to")]
     pub to: u32,
     /// The offset of the attempts in the archive log.
     pub offset: u64,

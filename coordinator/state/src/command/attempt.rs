@@ -49,6 +49,7 @@ pub enum WorkerStep {
     Finished,
     /// The worker is gone and its resources are free.
     Released,
+    /// The worker's processes cannot be killed.
     Wedged {
         reason: String,
     },
@@ -66,14 +67,14 @@ pub struct FinishAttempt {
     pub outcome: Outcome,
     pub exit: Option<ExitReport>,
     /// The rank of the worker whose exit determined the attempt's outcome.
-    #[serde(default)]
+    #[serde(rename = "decisive", default)]
     pub decisive: Option<u32>,
     /// The result. All chunks of its output trees have been verified to be in the blob store.
     pub result: TaskResult,
     /// The end offset of each worker's log, by rank.
     pub log_ends: Vec<u64>,
     /// Utilization of the attempt's devices.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "used", default, skip_serializing_if = "Vec::is_empty")]
     pub used: Vec<DeviceUse>,
 }
 

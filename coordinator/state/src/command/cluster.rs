@@ -79,7 +79,7 @@ pub struct SetCaBundle {
     pub authorities: CaBundle,
     /// The number of the encryption key that protects the CAs' private keys. The command is
     /// rejected if the key has been rotated since.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(rename = "key", default, skip_serializing_if = "is_default")]
     pub key: u64,
     pub principal: String,
 }

@@ -3,7 +3,7 @@
 use runyard_types::ProjectName;
 use serde::{Deserialize, Serialize};
 
-/// Packs of a project, by their physical names.
+/// Pack files of a project, by the names under which the blob store keeps them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackList {
     pub project: ProjectName,

@@ -11,6 +11,7 @@ use crate::entity::{GateVerdict, ReleaseSources, RevisionRef, RevisionSpec};
 pub struct DecideGate {
     pub task: TaskKey,
     pub verdict: GateVerdict,
+    /// The blob that contains the decision record.
     pub record: Digest,
     pub summary: String,
     /// How to handle an inconclusive verdict.
@@ -33,8 +34,8 @@ pub struct Promotion {
     /// The task whose output is promoted.
     pub from: TaskKey,
     pub root: Digest,
-    /// The rolled-back revisions of this model whose server the run changes. Their rollbacks do not
-    /// keep the model out. Only state version 4 reads this.
+    /// The rolled-back revisions of this model whose server code or settings the run changes. Their
+    /// rollbacks do not block the model. Only state version 4 reads this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed_servers: Vec<RevisionRef>,
 }
@@ -81,8 +82,8 @@ pub struct Deploy {
     /// The sources of the release. Not given before state version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sources: Option<ReleaseSources>,
-    /// The rolled-back revisions of this model whose server the run changes. Their rollbacks do not
-    /// keep the model out. Only state version 4 reads this.
+    /// The rolled-back revisions of this model whose server code or settings the run changes. Their
+    /// rollbacks do not block the model. Only state version 4 reads this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed_servers: Vec<RevisionRef>,
 }
@@ -131,6 +132,7 @@ pub enum RevisionOutcome {
     /// The revision did not become ready before its timeout.
     Failed { reason: String },
     /// The gateway's monitoring crossed its threshold, and the gateway has already rolled back.
+    /// `affected` counts requests.
     RolledBack { reason: String, affected: u64 },
 }
 

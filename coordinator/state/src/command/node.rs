@@ -13,6 +13,7 @@ use crate::entity::{Eligibility, Liveness, NodeDevice, NodeReachability, NodeSel
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinNode {
     pub name: NodeName,
+    /// The hash of the public key in the node's certificate.
     pub fingerprint: Digest,
     pub token: String,
     pub secret_hash: Digest,
@@ -36,15 +37,15 @@ pub struct NodeHello {
     /// The gateway's base URL, or empty if that is `http://` followed by `gateway`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub gateway_url: String,
-    #[serde(default, skip_serializing_if = "NodeReachability::is_plain")]
+    #[serde(rename = "reach", default, skip_serializing_if = "NodeReachability::is_plain")]
     pub reach: NodeReachability,
     pub platform: String,
     pub mounts: Vec<String>,
     /// The node's container runtime, or empty if it has none.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(rename = "containers", default, skip_serializing_if = "String::is_empty")]
     pub containers: String,
     /// The node's end time, if its host is temporary.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "until", default, skip_serializing_if = "Option::is_none")]
     pub until: Option<TimestampMs>,
     /// Taints, each of which excludes the tasks that do not tolerate it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -54,7 +55,7 @@ pub struct NodeHello {
     #[serde(rename = "chains", default)]
     pub supports_prefetch: bool,
     /// A health problem because of which the node should get no new work.
-    #[serde(default)]
+    #[serde(rename = "trouble", default)]
     pub trouble: Option<String>,
     /// The workers for which the agent has a directory.
     pub workers: Vec<WorkerKey>,
@@ -146,6 +147,7 @@ pub struct PlanMaintenance {
     pub duration: DurationMs,
     /// How long before the window draining starts. From then on nothing new is placed, and attempts
     /// that save checkpoints are evicted. All others are evicted when the window starts.
+    #[serde(rename = "lead")]
     pub lead: DurationMs,
     pub reason: String,
     pub principal: String,
@@ -166,6 +168,7 @@ pub struct CancelMaintenance {
 pub struct SetHealth {
     pub node: NodeName,
     /// Why the node should get no new work, or `None` if it is healthy.
+    #[serde(rename = "trouble")]
     pub trouble: Option<String>,
 }
 

@@ -31,6 +31,7 @@ pub struct AddDatasetVersion {
     pub project: ProjectName,
     pub dataset: DatasetName,
     pub content: VersionContent,
+    /// Where the data lies if it is not copied into the blob store: `s3://…` or `mount:/…`.
     pub in_place: Option<String>,
     pub message: String,
     pub principal: String,
@@ -63,6 +64,7 @@ pub struct AddModelVersion {
     pub project: ProjectName,
     pub model: ModelName,
     pub content: VersionContent,
+    /// Where the model came from: a path, `hf://…@COMMIT` or an MLflow URI.
     pub source: String,
     pub notes: ModelNotes,
     /// An alias to point to the version. If it may not move, nothing is added.
@@ -95,7 +97,7 @@ pub struct UpdateModelVersion {
 /// What a submission does to the data triggers, together with creating its run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataTriggerChange {
-    /// New data repeats this submission from now on.
+    /// From now on, a change of the watched data submits this file again.
     Declare(TriggerDeclaration, SubmittedFile),
     /// The pipeline no longer has a data trigger.
     Withdraw,
@@ -111,7 +113,7 @@ pub struct SetRepositoryTriggers {
     pub files: BTreeMap<String, TriggerDeclaration>,
 }
 
-/// Records why a pending firing starts no run.
+/// Records why a pending firing, which is one change of a trigger's watched data, starts no run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefuseFiring {
     pub trigger: DataTriggerKey,

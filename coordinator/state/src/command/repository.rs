@@ -90,5 +90,6 @@ pub struct ApproveGateChanges {
 /// stays.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClearOutbox {
+    /// Each item's key, and the revision that was handled.
     pub items: Vec<(OutboxKey, u64)>,
 }

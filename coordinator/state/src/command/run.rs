@@ -29,7 +29,7 @@ pub struct SubmitRun {
     pub code_root: Option<Digest>,
     pub files: BTreeMap<String, Digest>,
     /// For each parameter that other stages reference, the stages whose own code reads it.
-    #[serde(default)]
+    #[serde(rename = "readers", default)]
     pub readers: BTreeMap<Name, BTreeSet<StageName>>,
     pub git: GitInfo,
     pub no_cache: bool,

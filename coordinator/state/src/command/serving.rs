@@ -14,16 +14,18 @@ pub struct UpdateRevision {
     pub update: RevisionUpdate,
 }
 
-/// A change to a revision's progress. Steps and epochs make a stale decision fail.
+/// A change to a revision's progress. `step` and `epoch` are the rollout step and the watch epoch
+/// that the leader saw, so that a stale decision fails.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RevisionUpdate {
-    /// The step's hold is over: take the next step, or ask for approval.
+    /// The step has lasted for its hold time: take the next step, or ask for approval.
     FinishStep { step: u32 },
     /// Run this many replicas, for this many concurrent requests.
     Scale { replicas: u32, concurrency: u32 },
     /// A replica has passed its agent's readiness check.
     ReplicaReady { replica: u32, attempt: u32 },
     /// A gateway's test crossed its threshold, and the gateway could not roll back.
+    /// `affected` counts requests.
     RaiseAlarm { epoch: u32, reason: String, affected: u64 },
     /// The alarm's cool-down is over.
     ExpireAlarm { epoch: u32 },
@@ -36,6 +38,7 @@ pub struct ControlRollout {
     pub deployment: DeploymentName,
     pub action: RolloutAction,
     /// The revision and the step index that the user saw. The command fails if they have changed.
+    #[serde(rename = "expected")]
     pub expected: Option<(u32, u32)>,
     /// The model version of the waiting release that the user saw, with the same effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]

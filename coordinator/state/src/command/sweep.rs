@@ -50,10 +50,12 @@ pub struct NewTrial {
     pub confirms: Option<u32>,
     /// If an identical sweep stopped this trial early, its values up to that rung. The trial is
     /// then recorded as stopped without running.
+    #[serde(rename = "stopped_before")]
     pub stopped_before: Option<RungValues>,
 }
 
-/// The rungs that a running trial has newly reached.
+/// The rungs that a running trial has newly reached. A rung is a training step at which trials are
+/// compared for early stopping.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RungReport {
     pub number: u32,
@@ -78,6 +80,7 @@ pub struct ExtendSweep {
 pub struct StopSweep {
     pub task: TaskKey,
     /// Whether to cancel the running trials too, and to leave out the confirmation.
+    #[serde(rename = "now")]
     pub now: bool,
     pub principal: String,
 }

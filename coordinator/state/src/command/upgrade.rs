@@ -13,13 +13,17 @@ pub struct BeginUpgrade {
     /// The version that the new binary reports.
     pub version: String,
     /// The binaries by operating system and architecture, such as `linux-x86_64`.
+    #[serde(rename = "programs")]
     pub programs: BTreeMap<String, AgentBinary>,
     pub nodes: Vec<NodeName>,
     /// The number of nodes upgraded at a time.
+    #[serde(rename = "batch")]
     pub batch: u32,
     /// How long an upgraded node must stay ready and healthy before the next nodes are upgraded.
+    #[serde(rename = "settle")]
     pub settle: DurationMs,
     /// The timeout for the new binary to fully take over from the old one on a node.
+    #[serde(rename = "within")]
     pub within: DurationMs,
     pub principal: String,
 }
@@ -27,6 +31,7 @@ pub struct BeginUpgrade {
 /// Pauses, resumes or cancels an upgrade. Nodes that have already started upgrading continue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlUpgrade {
+    #[serde(rename = "to")]
     pub to: UpgradeAction,
     pub reason: String,
     pub principal: String,
@@ -52,6 +57,7 @@ pub struct StepUpgrade {
 /// to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpgradeStep {
+    /// Ask the agent to switch to the new binary.
     Ask,
     /// Skip the node, leaving its agent unchanged.
     Leave {

@@ -28,7 +28,7 @@ pub struct Attempt {
     pub outcome: Option<Outcome>,
     pub exit: Option<ExitReport>,
     /// The rank of the worker whose exit determined the attempt's outcome, if known.
-    #[serde(default)]
+    #[serde(rename = "decisive", default)]
     pub decisive: Option<u32>,
     /// The request to stop the attempt, if there is one.
     pub stop: Option<StopRequest>,
@@ -44,17 +44,17 @@ pub struct Attempt {
     pub settled_at: Option<TimestampMs>,
     /// `placed_at` on the elapsed clock, which wall clock jumps do not affect. `None` before state
     /// version 3.
-    #[serde(default)]
+    #[serde(rename = "placed", default)]
     pub placed: Option<DurationMs>,
     /// `settled_at` on the elapsed clock.
-    #[serde(default)]
+    #[serde(rename = "settled", default)]
     pub settled: Option<DurationMs>,
     /// For an exclusive attempt on a lost node, whether its lease has expired. It has then stopped
     /// itself, although its node cannot confirm that.
     #[serde(rename = "lease_over", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_lease_expired: bool,
     /// Device utilization, recorded when the attempt ends.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "used", default, skip_serializing_if = "Vec::is_empty")]
     pub used: Vec<DeviceUse>,
     /// The hourly cost of all the attempt's devices at placement time, in millionths of each
     /// currency.
@@ -62,7 +62,7 @@ pub struct Attempt {
     pub hour_costs: BTreeMap<String, u64>,
     /// The checkpoint state. Present only if the stage saves checkpoints and there is something to
     /// record.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "progress", default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Box<CheckpointProgress>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hang: Option<Box<HangRecord>>,
@@ -150,6 +150,7 @@ pub struct DeviceUse {
     pub busy_permille: Option<u16>,
     /// The busy percentage in each of several equal intervals, or `None` for an interval without
     /// samples.
+    #[serde(rename = "parts_percent")]
     pub parts_percent: Vec<Option<u8>>,
     pub memory_peak: Option<ByteSize>,
     pub energy_joules: Option<u64>,
@@ -181,7 +182,7 @@ pub struct Worker {
     /// Device UUIDs.
     pub devices: Vec<String>,
     /// The thousandths that the worker holds of its one device, or `None` for whole devices.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "share", default, skip_serializing_if = "Option::is_none")]
     pub share: Option<u32>,
     pub phase: WorkerPhase,
     /// The port of a replica's server, or of the gang's rendezvous on rank 0.
@@ -217,6 +218,8 @@ pub enum WorkerPhase {
 /// How much of a worker's log or metrics has been sealed into the blob store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealProgress {
+    /// The offset up to which the stream is sealed.
+    #[serde(rename = "to")]
     pub to: u64,
     /// The manifest that lists the segments.
     pub manifest: Option<Digest>,

@@ -13,17 +13,17 @@ const PARTIAL_MAX: usize = 20;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointProgress {
     /// The checkpoint that the attempt resumed from, or `None` if it started from scratch.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "from", default, skip_serializing_if = "Option::is_none")]
     pub from: Option<CheckpointRef>,
     /// The attempt's retained checkpoints, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub saved: Vec<Checkpoint>,
     /// The attempt's newest complete checkpoint, even if it is no longer retained.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "last", default, skip_serializing_if = "Option::is_none")]
     pub last: Option<CheckpointRef>,
     /// The working time lost when the attempt ended, counted from its last checkpoint or its start.
     /// `None` if it is live or succeeded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "lost", default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<DurationMs>,
 }
 

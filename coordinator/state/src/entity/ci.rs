@@ -14,6 +14,7 @@ use super::{GroupName, OutboxItem, OutboxKey, Repository, RepositoryRef};
 pub struct CiState {
     pub repositories: RedBlackTreeMapSync<RepositoryRef, Arc<Repository>>,
     /// The unfinished runs of each concurrency group, oldest first.
+    #[serde(rename = "groups")]
     pub groups: RedBlackTreeMapSync<(ProjectName, GroupName), VectorSync<RunName>>,
     pub outbox: RedBlackTreeMapSync<OutboxKey, Arc<OutboxItem>>,
     /// The highest revision given to an outbox item.

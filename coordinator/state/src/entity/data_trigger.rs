@@ -25,6 +25,7 @@ use super::TriggerKind;
 pub struct DataTriggers {
     pub triggers: RedBlackTreeMapSync<DataTriggerKey, Arc<DataTrigger>>,
     /// The highest firing number assigned.
+    #[serde(rename = "firings")]
     pub(crate) firings: u64,
     /// The pipelines that caused the last move of each alias, if a gate made it. A rollback of that
     /// move has the same causes.
@@ -134,6 +135,7 @@ pub struct DataTrigger {
     /// The firings that have not started a run yet, oldest first.
     pub pending: VecDeque<DataFiring>,
     /// Why the oldest pending firing could not start its run. The leader keeps trying.
+    #[serde(rename = "delay")]
     pub delay: Option<String>,
     /// What became of the most recent firings, oldest first.
     pub recent: VecDeque<FiringRecord>,
@@ -146,6 +148,7 @@ pub struct RunTemplate {
     pub principal: String,
     pub file: SubmittedFile,
     pub code_root: Option<Digest>,
+    /// The tree roots of the `file:` inputs, by path.
     pub files: BTreeMap<String, Digest>,
     pub git: GitInfo,
     pub priority: i32,
@@ -168,6 +171,7 @@ pub struct DataFiring {
     pub data: WatchedData,
     pub version: u64,
     /// The pipelines whose runs led to the change, first cause first. Empty if a user made it.
+    #[serde(rename = "causes")]
     pub causes: Vec<PipelineName>,
 }
 

@@ -23,10 +23,11 @@ pub struct Deployment {
     pub serving: Option<u32>,
     /// The highest revision number that has been rolled back. Gateways send no traffic to revisions
     /// up to this one, except the serving revision.
+    #[serde(rename = "latch")]
     pub latch: u32,
     /// Revisions up to this number belong to a removed deployment of the same name. Their numbers
-    /// are not reused, because gateways hold them in their latches.
-    #[serde(default)]
+    /// are not reused, because gateways remember which numbers were rolled back.
+    #[serde(rename = "removed", default)]
     pub removed: u32,
     /// The revision that was stopped to free capacity for the current rollout. It is recreated if
     /// the rollout fails. `None` while any revision is serving.
@@ -38,7 +39,7 @@ pub struct Deployment {
     pub rolling_back_from: Option<u32>,
     /// The keys that requests need, or `None` if the deployment is open. Removing the last key or
     /// the deployment does not open it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "keys", default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<BTreeMap<Name, ApiKey>>,
     /// When an alarm last started a run, on the elapsed clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -196,7 +197,10 @@ pub struct RevisionSpec {
     pub warm_up: String,
     /// The canary's share of traffic, in thousandths. With 1000, `options` has the steps, if any.
     pub canary_permille: u32,
+    /// How long the canary step lasts.
+    #[serde(rename = "hold")]
     pub hold: DurationMs,
+    #[serde(rename = "drain")]
     pub drain: DurationMs,
     pub keep_warm: DurationMs,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -243,6 +247,7 @@ pub struct Revision {
     pub spec: RevisionSpec,
     pub state: RevisionState,
     /// When the revision entered its current state or rollout step, on the elapsed clock.
+    #[serde(rename = "since")]
     pub since: DurationMs,
     pub created_at: TimestampMs,
     /// The deploy task that created the revision, if any.
@@ -251,7 +256,7 @@ pub struct Revision {
     pub errors: u64,
     pub reason: String,
     /// Archived replicas, as pairs of replica index and offset in the archive log.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "archived", default, skip_serializing_if = "Vec::is_empty")]
     pub archived: Vec<(u32, u64)>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub progress: RevisionProgress,
@@ -261,6 +266,7 @@ pub struct Revision {
 }
 
 impl Revision {
+    /// Returns whether the revision's pipeline goes on to deploy the model elsewhere.
     pub(crate) fn is_staging(&self) -> bool {
         self.release.as_ref().is_some_and(|release| release.is_staging)
     }

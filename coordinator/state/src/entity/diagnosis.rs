@@ -34,6 +34,7 @@ pub struct HangDiagnosis {
     /// Why stacks are missing. Usually empty.
     pub note: String,
     /// The nodes that a retry should not use.
+    #[serde(rename = "avoid")]
     pub avoid: BTreeSet<NodeName>,
 }
 
@@ -46,7 +47,7 @@ pub struct StackGroup {
     pub frames: Vec<String>,
 }
 
-/// The error in the log of an attempt's decisive worker.
+/// The error in the log of the worker whose exit determined the attempt's outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RankError {
     /// The global rank of the process, if the log names it.

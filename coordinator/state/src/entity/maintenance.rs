@@ -16,6 +16,7 @@ pub struct Maintenance {
     pub from: TimestampMs,
     pub until: TimestampMs,
     /// How long before the window the nodes start draining.
+    #[serde(rename = "lead")]
     pub lead: DurationMs,
     /// The operator's reason, which may be empty.
     pub reason: String,
@@ -69,7 +70,7 @@ impl Maintenance {
 
     /// Returns whether this window has drained `node`, even if it was reopened since.
     pub(crate) fn has_drained_node(&self, node: &NodeName) -> bool {
-        self.drained.as_ref().is_some_and(|closed| closed.contains(node))
+        self.drained.as_ref().is_some_and(|drained| drained.contains(node))
     }
 
     /// Returns whether this window has drained `node` and still controls it.

@@ -1,4 +1,4 @@
-//! The record of a model that was rolled back, which keeps it from going out again unnoticed.
+//! The record of a model that was rolled back, which keeps it from being deployed again unnoticed.
 
 use runyard_types::{DeploymentName, TimestampMs};
 use serde::{Deserialize, Serialize};

@@ -28,17 +28,18 @@ pub struct Node {
     pub silent_since: Option<DurationMs>,
     pub eligibility: Eligibility,
     /// Why the node is cordoned or draining.
+    #[serde(rename = "reason")]
     pub reason: String,
     /// The drain deadline on the elapsed clock, after which all remaining attempts are evicted.
     #[serde(rename = "empty_by", default, skip_serializing_if = "Option::is_none")]
     pub drain_deadline: Option<DurationMs>,
     /// A health problem that the agent reports, such as a full disk. It blocks new work and clears
     /// automatically.
-    #[serde(default)]
+    #[serde(rename = "trouble", default)]
     pub trouble: Option<String>,
     /// The minimum agent version, set only if this node's agent is older. The node then gets no new
     /// work.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "outdated", default, skip_serializing_if = "Option::is_none")]
     pub outdated: Option<ReleaseVersion>,
     pub boot_id: String,
     pub session_counter: u64,
@@ -58,7 +59,7 @@ pub struct Node {
     /// The gateway's base URL, or empty if that is `http://` followed by `gateway`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub gateway_url: String,
-    #[serde(default, skip_serializing_if = "NodeReachability::is_plain")]
+    #[serde(rename = "reach", default, skip_serializing_if = "NodeReachability::is_plain")]
     pub reach: NodeReachability,
     /// Why the node cannot join multi-node gangs, according to failed connectivity probes. Keyed by
     /// network if the node has a separate address on it, and otherwise by the empty string.
@@ -67,20 +68,20 @@ pub struct Node {
     pub platform: String,
     pub mounts: Vec<String>,
     /// The container runtime, such as `podman 4.3.1`, or empty if there is none.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(rename = "containers", default, skip_serializing_if = "String::is_empty")]
     pub containers: String,
     /// The node's end time, such as the end of its Slurm job. Tasks that might run past it are not
     /// placed here.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "until", default, skip_serializing_if = "Option::is_none")]
     pub until: Option<TimestampMs>,
     /// Taints set by operators. Each excludes the tasks that do not tolerate it.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(rename = "taints", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub taints: BTreeSet<Taint>,
     /// Taints set by the agent.
     #[serde(rename = "own_taints", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub agent_taints: BTreeSet<Taint>,
     /// The attributes fixed by the node's join token.
-    #[serde(default, skip_serializing_if = "JoinBinding::is_empty")]
+    #[serde(rename = "binding", default, skip_serializing_if = "JoinBinding::is_empty")]
     pub binding: JoinBinding,
     /// Whether the agent supports prefetching, that is, holding a worker until its predecessor is
     /// gone.
@@ -101,7 +102,7 @@ pub struct Node {
     pub orphans: BTreeMap<WorkerKey, Option<StopRequest>>,
     /// Attempts that the agent listed in its last hello but that the state lost in a re-bootstrap.
     /// Their numbers are not reused.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(rename = "forgotten", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub forgotten: BTreeSet<AttemptKey>,
 }
 
@@ -255,7 +256,7 @@ pub struct NodeDevice {
     pub unhealthy: Option<String>,
     /// The foreign process or user that occupies the device. The device is then withheld, but not
     /// unhealthy.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "busy", default, skip_serializing_if = "Option::is_none")]
     pub busy: Option<String>,
     /// A hardware warning that needs an operator's attention, although the device is still usable.
     #[serde(rename = "sign", default, skip_serializing_if = "Option::is_none")]

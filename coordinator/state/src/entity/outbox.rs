@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::{CommitCheck, RepositoryRef};
 use crate::event::{Event, EventNumber};
 
-/// Identifies what an item overwrites. The outbox holds one item per key.
+/// Identifies what an item overwrites. The outbox holds one item per key. `context` is the name of
+/// a commit status, and `target` tells apart the webhooks that get one event.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum OutboxKey {
     Status { repository: RepositoryRef, commit: String, context: String },

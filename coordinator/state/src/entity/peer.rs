@@ -36,6 +36,7 @@ pub struct PendingReplacement {
     /// The ID of the replacement's join token.
     pub token: String,
     /// The replacement's peer ID, once it has joined.
+    #[serde(rename = "by")]
     pub by: Option<u64>,
     /// The user who requested the replacement.
     pub principal: String,

@@ -25,11 +25,15 @@ pub struct ReleaseState {
     /// The releases whose outcome is [`ReleaseOutcome::Open`].
     pub(crate) open: RedBlackTreeSetSync<ReleaseKey>,
     /// The unfinished runs that may release and have asked for a stage's approval.
+    #[serde(rename = "asking_runs")]
     pub(crate) asking_runs: RedBlackTreeSetSync<(ProjectName, RunName)>,
+    #[serde(rename = "holds")]
     pub(crate) holds: RedBlackTreeMapSync<(ProjectName, RevisionRef), Arc<RollbackHold>>,
     /// The newest run that made or confirmed a version of each dataset and model.
+    #[serde(rename = "registrars")]
     pub(crate) registrars: RedBlackTreeMapSync<(ProjectName, RegisterAs), Arc<RunOrigin>>,
     /// The highest submission number assigned.
+    #[serde(rename = "submissions")]
     pub(crate) submissions: u64,
 }
 
@@ -63,6 +67,7 @@ pub struct Release {
 }
 
 impl Release {
+    /// Returns whether the release has ended without reaching production.
     pub(crate) fn has_stopped_short(&self) -> bool {
         !matches!(self.outcome, ReleaseOutcome::Open | ReleaseOutcome::Released)
     }
@@ -92,20 +97,24 @@ pub struct RevisionRelease {
     /// The newest run that deployed this server, or found it unchanged.
     pub origin: Option<Arc<RunOrigin>>,
     /// See [`ServerSources::code`](super::ServerSources::code).
+    #[serde(rename = "code")]
     pub code: Option<Fingerprint>,
     /// Whether the pipeline goes on to deploy the model elsewhere.
     pub is_staging: bool,
 }
 
-/// Keeps the sources of a rolled-back release out until an operator allows them.
+/// Blocks releases with the sources of a rolled-back release until an operator allows them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RollbackHold {
     pub(crate) rollback: ModelRollback,
     pub(crate) model: ModelName,
     pub(crate) version: u64,
     pub(crate) root: Digest,
+    /// The model that the rollback returned to, if any.
     pub(crate) restored_root: Option<Digest>,
+    /// The sources in which the rolled-back model differed from the restored one.
     pub(crate) model_suspects: SuspectSources,
+    /// The sources in which the rolled-back server differed from the restored one.
     pub(crate) server_suspects: SuspectSources,
     /// Whether the hold also covers releases of the model that do not go to this deployment.
     pub(crate) blames_model: bool,
@@ -164,6 +173,7 @@ pub struct AliasTarget {
     pub at: TimestampMs,
     /// Whether a person chose the version. Deployments follow only such moves.
     pub by_hand: bool,
+    /// The number of the release that moved the alias.
     pub release: Option<u64>,
     pub origin: Option<Arc<RunOrigin>>,
 }
@@ -185,6 +195,7 @@ impl AliasTarget {
 /// The moves that determine where an alias points: the last pending one, or else the final one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AliasTargets {
+    /// The last move that became final.
     pub settled: Option<AliasTarget>,
     /// The moves of releases that are on their way to production, oldest first.
     pub pending: Vec<AliasTarget>,

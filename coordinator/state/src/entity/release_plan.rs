@@ -84,7 +84,7 @@ impl Run {
         self.alias_moves.get(&alias.to_string())?.version
     }
 
-    /// Returns what decides the run's age.
+    /// Returns the commit, data and submission that decide whether the run is older than another.
     pub fn origin(&self) -> RunOrigin {
         let mut datasets = BTreeMap::new();
         for input in self.pipeline.stages.iter().flat_map(|stage| stage.inputs.values()) {

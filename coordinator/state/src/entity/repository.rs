@@ -34,10 +34,11 @@ pub struct Repository {
     /// By file and schedule, the time up to which firings have been handled.
     pub schedules: BTreeMap<(String, String), TimestampMs>,
     /// The newest run of each release line, and its commit.
+    #[serde(rename = "releases")]
     pub releases: BTreeMap<ReleaseLine, (RunName, String)>,
     /// Why recent commits did or did not start a run, oldest first.
     pub decisions: VecDeque<TriggerDecision>,
-    /// The runs of recent trigger keys.
+    /// The run that each recent event started, by the event's deduplication key.
     pub started: RedBlackTreeMapSync<Digest, RunName>,
     /// The keys of `started`, oldest first.
     pub(crate) started_order: QueueSync<Digest>,
@@ -57,14 +58,17 @@ pub struct RepositorySettings {
     pub ssh_key: Option<SecretName>,
     /// The secret that signs webhooks. Without it, webhooks are refused.
     pub webhook_secret: Option<SecretName>,
+    #[serde(rename = "poll")]
     pub poll: DurationMs,
     /// The pipeline files, relative to the repository's root. Never empty.
     pub files: Vec<String>,
     /// Patterns of the refs whose runs promote and deploy. Empty means the default branch.
+    #[serde(rename = "release")]
     pub release: Vec<String>,
     /// The secrets that runs outside the release refs may get. A fork's run gets none.
     pub branch_secrets: BTreeSet<SecretName>,
     /// The base URL of the web UI, for links to runs. May be empty.
+    #[serde(rename = "link")]
     pub link: String,
 }
 
@@ -111,6 +115,7 @@ pub struct PullRequestSeen {
 pub struct CommitCheck {
     pub file: String,
     /// The name of the commit status.
+    #[serde(rename = "context")]
     pub context: String,
     pub commit: String,
     pub outcome: CheckOutcome,

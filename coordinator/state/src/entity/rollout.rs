@@ -16,7 +16,7 @@ pub struct RevisionProgress {
     pub step: u32,
     /// The user who paused the rollout.
     pub paused_by: Option<String>,
-    /// The step's hold is over, and its approvers have been notified.
+    /// The step has lasted for its hold time, and its approvers have been notified.
     pub awaits_approval: bool,
     /// The number of replicas that the autoscaler has chosen.
     pub replicas: Option<u32>,

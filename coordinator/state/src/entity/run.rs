@@ -50,13 +50,14 @@ pub struct Run {
     /// The tree roots of the `file:` inputs, by path.
     pub files: BTreeMap<String, Digest>,
     /// For each parameter that other stages reference, the stages whose own code reads it.
-    #[serde(default)]
+    #[serde(rename = "readers", default)]
     pub readers: BTreeMap<Name, BTreeSet<StageName>>,
     /// The pipeline definition. It never changes, so all copies of the run share it.
     pub pipeline: Arc<Pipeline>,
     pub no_cache: bool,
     pub priority: i32,
     pub stages: BTreeMap<StageName, StageProgress>,
+    /// Who cancelled the run and why, if it was cancelled.
     pub cancelled: Option<String>,
     /// The number of times the run was retried after finishing.
     #[serde(default)]
@@ -147,11 +148,11 @@ pub struct StageProgress {
     #[serde(default, skip_serializing_if = "is_default")]
     pub ended_trials: u32,
     /// Whether a gate added the stage. Its result does not affect the run's.
-    #[serde(default)]
+    #[serde(rename = "auxiliary", default)]
     pub auxiliary: bool,
     /// How long the most recent attempts with a result held their allocation, in milliseconds,
     /// oldest first.
-    #[serde(default)]
+    #[serde(rename = "took_ms", default)]
     pub took_ms: VecDeque<u64>,
     /// The resources used by attempts that have ended.
     #[serde(default)]

@@ -19,7 +19,7 @@ pub struct RunEnv<'a> {
 }
 
 impl<'a> RunEnv<'a> {
-    /// Returns the names of `run`.
+    /// Returns the environment in which the expressions of `run` are evaluated.
     pub fn for_run(run: &'a Run) -> Self {
         Self { pipeline: &run.pipeline, params: &run.params, git: &run.git, policy: &run.policy }
     }

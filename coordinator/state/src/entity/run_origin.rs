@@ -47,7 +47,8 @@ fn id_prefix(commit: &str) -> Option<u32> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunOrigin {
     pub run: RunName,
-    /// See [`RunPolicy::submission`](super::RunPolicy::submission).
+    /// The run's place in the order of submission. 0 before state version 5.
+    #[serde(rename = "submission")]
     pub submission: u64,
     /// Empty outside a repository.
     pub commit: String,
@@ -59,7 +60,8 @@ pub struct RunOrigin {
 impl RunOrigin {
     /// Returns whether this run's commit comes after that of `other`.
     pub(crate) fn descends_from(&self, other: &Self) -> bool {
-        // Another pipeline may come from another repository, whose times say nothing.
+        // A commit that is older than all recorded ancestors counts as one of them, but only within
+        // a pipeline. Another pipeline may come from another repository, whose times say nothing.
         let is_beyond_horizon = self.run.pipeline == other.run.pipeline
             && (1..self.ancestry.horizon).contains(&other.ancestry.committed_at)
             && !other.ancestry.contains(&self.commit);

@@ -10,6 +10,7 @@ use crate::compact_types::is_default;
 /// An encrypted project secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
+    #[serde(rename = "sealed")]
     pub sealed: Ciphertext,
     /// The user who set the current value.
     pub set_by: String,
@@ -17,7 +18,7 @@ pub struct Secret {
     /// Counts the secret's values, starting at 1.
     pub revision: u64,
     /// The number of the encryption key used. 0 is the cluster's initial key.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(rename = "key", default, skip_serializing_if = "is_default")]
     pub key: u64,
 }
 

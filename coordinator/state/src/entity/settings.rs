@@ -44,6 +44,7 @@ pub struct BackupStatus {
     #[serde(rename = "made")]
     pub last_completed: Option<CompletedBackup>,
     /// Why the following backup has failed so far, if it has.
+    #[serde(rename = "trouble")]
     pub trouble: Option<String>,
 }
 

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::compact_types::is_default;
 
 /// The value of a metric at each rung that a trial has reached, by the rung's step.
+/// A rung is a training step at which trials are compared for early stopping.
 pub type RungValues = BTreeMap<u64, f64>;
 
 /// The part that a task plays in a sweep.
@@ -29,6 +30,7 @@ pub struct Sweep {
     /// Increases with every change, so that a decision based on an older state is refused.
     pub revision: u64,
     /// The limit on trials, including extensions.
+    #[serde(rename = "trials")]
     pub trials: u32,
     /// The GPU time after which no trial starts, including extensions.
     pub gpu_time_budget: Option<DurationMs>,
@@ -77,6 +79,7 @@ pub struct EarlierTrial {
 pub struct SweepStop {
     pub principal: String,
     /// Whether running trials were cancelled too, and the confirmation is left out.
+    #[serde(rename = "now")]
     pub now: bool,
 }
 
@@ -88,7 +91,7 @@ pub struct BestTrial {
     pub value: f64,
 }
 
-/// A trial or a confirmation run. Its hyperparameter values are its task's `values_in`.
+/// A trial or a confirmation run. Its hyperparameter values are its task's `param_values`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Trial {
     /// The value of `$RUNYARD_TRIAL_SEED`.

@@ -27,7 +27,7 @@ pub struct Task {
     #[serde(default, skip_serializing_if = "is_default")]
     pub label: String,
     /// The matrix values of this task, or the hyperparameter values of a trial.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(rename = "values_in", default, skip_serializing_if = "is_default")]
     pub values_in: CompactMap,
     pub state: TaskState,
     pub resources: Resources,
@@ -53,6 +53,7 @@ pub struct Task {
     pub queued_at: Option<TimestampMs>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub ended_at: Option<TimestampMs>,
+    /// The key of the task's result in the stage cache.
     #[serde(default, skip_serializing_if = "is_default")]
     pub content_key: Option<Digest>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -93,6 +94,7 @@ pub struct Task {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivedAttempts {
     /// The number of the last archived attempt.
+    #[serde(rename = "attempts")]
     pub attempts: u32,
     /// The offset of the last archived attempts in the archive log. That record links to the
     /// earlier ones.
@@ -160,7 +162,7 @@ pub struct TaskResult {
     pub warning: String,
     /// Mounted inputs whose content during the run is uncertain, because they changed between the
     /// cache lookup and the end of the task or were not checked again.
-    #[serde(default)]
+    #[serde(rename = "mounts_unsure", default)]
     pub mounts_unsure: BTreeSet<String>,
     /// For a trial of a sweep with early stopping, its values at the rungs.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -10,12 +10,14 @@ pub struct ResolvedInput {
     pub name: String,
     /// The source as written in the pipeline file, for example `train.model` or
     /// `file:data/rows.csv`.
+    #[serde(rename = "from")]
     pub from: String,
     pub source: ResolvedSource,
     /// The path in the workspace at which the input appears, if the stage names one.
+    #[serde(rename = "at")]
     pub at: Option<String>,
     /// The directory that the stage's variable points to, if the outputs of a matrix share one.
-    #[serde(default)]
+    #[serde(rename = "folder", default)]
     pub folder: Option<String>,
     /// For an image given by tag, the architecture of the node that resolved it. The image may not
     /// support any other.

@@ -28,7 +28,7 @@ pub struct Token {
     /// Whether this user token was issued on request and may be purged after it ends. A token that
     /// came with a coordinator's data directory must stay, or it would be recreated from there.
     /// Tokens recorded by older versions are not purged, because their origin is unknown.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "is_issued", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_issued: bool,
     /// The highest role that a user token grants, regardless of its user's roles.
     #[serde(default)]

@@ -20,14 +20,14 @@ pub struct RunPolicy {
     /// The run starts when it is the oldest unfinished run of each of these groups.
     pub groups: Vec<ConcurrencyGroup>,
     /// The new data that started the run. A repository's run also has a `trigger`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "firing", default, skip_serializing_if = "Option::is_none")]
     pub firing: Option<Box<DataFiring>>,
     /// Set for a run that `runyard reproduce` started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reproduces: Option<Box<Reproduction>>,
     /// The run's place in the order of submission, which `apply` assigns and a retry keeps. 0 before
     /// state version 5.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(rename = "submission", default, skip_serializing_if = "is_default")]
     pub submission: u64,
     /// Whether the run has only some of its file's stages.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -107,6 +107,7 @@ pub struct RunTrigger {
     pub commit: String,
     pub event: TriggerEvent,
     /// The name under which the forge shows the run's commit status.
+    #[serde(rename = "context")]
     pub context: String,
     /// Secrets that the file's stages name but that this run does not get.
     pub withheld_secrets: BTreeSet<SecretName>,

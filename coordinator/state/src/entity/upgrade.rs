@@ -11,13 +11,17 @@ pub struct Upgrade {
     /// The version that the new binary reports.
     pub version: String,
     /// The binaries by operating system and architecture, such as `linux-x86_64`.
+    #[serde(rename = "programs")]
     pub programs: BTreeMap<String, AgentBinary>,
     /// The number of nodes upgraded at a time.
+    #[serde(rename = "batch")]
     pub batch: u32,
     /// How long an upgraded node must stay ready and healthy before the next nodes are upgraded.
+    #[serde(rename = "settle")]
     pub settle: DurationMs,
     /// The timeout for the new binary to fully take over on a node. If it expires, the old binary
     /// is restored.
+    #[serde(rename = "within")]
     pub within: DurationMs,
     pub state: UpgradeState,
     /// Why the upgrade is in its current state, if a reason was given.

@@ -50,7 +50,7 @@ impl State {
         }
     }
 
-    /// Returns the pull request's current check if it follows `run`.
+    /// Returns the pull request's current commit status if it reports on `run`.
     pub fn current_check(&self, run: &Run) -> Option<&CommitCheck> {
         let trigger = run.policy.trigger.as_ref()?;
         let pull = run.policy.pull_request()?;

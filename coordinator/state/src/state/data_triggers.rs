@@ -13,8 +13,8 @@ impl State {
     ) -> impl Iterator<Item = (&'a TriggerOwner, &'a DataTrigger)> {
         let triggers = self.data_triggers.triggers.iter();
         triggers
-            .filter(move |(key, _)| key.0 == *project)
-            .map(|(key, trigger)| (&key.1, &**trigger))
+            .filter(move |((trigger_project, _), _)| trigger_project == project)
+            .map(|((_, owner), trigger)| (owner, &**trigger))
     }
 
     /// Returns the data triggers of a repository, by pipeline file.

@@ -52,8 +52,9 @@ impl State {
         }
     }
 
-    /// Returns the runs whose releases the deployment serves or is rolling out. A release that has
-    /// stopped on staging, or was rolled back elsewhere, keeps no other run from there.
+    /// Returns the runs whose releases the deployment serves or is rolling out. On a staging
+    /// deployment, a release that went no further or was rolled back elsewhere is left out, so that
+    /// it does not block older runs.
     pub(super) fn origins_in<'a>(
         &'a self,
         deployment: &'a Deployment,

@@ -15,7 +15,7 @@ impl State {
         revision: &Revision,
         epoch: u32,
         reason: String,
-        affected: u64,
+        affected_requests: u64,
     ) -> Result<(), CommandError> {
         let Deployment { project, name, .. } = deployment;
         let number = revision.number;
@@ -49,12 +49,19 @@ impl State {
         match response {
             OnAlarm::Notify => {}
             OnAlarm::Rollback => {
-                self.record_gateway_rollback(ctx, (project, name), number, &reason, affected)?;
+                self.record_gateway_rollback(
+                    ctx,
+                    (project, name),
+                    number,
+                    &reason,
+                    affected_requests,
+                )?;
             }
             OnAlarm::Run => {
                 self.deployment_mut(project, name)?.last_alarm_run = Some(now);
                 let alarm = WatchedData::Alarm(name.clone());
-                self.fire_data_triggers(ctx, project, &alarm, number.into(), &[]);
+                let causing_pipelines = &[];
+                self.fire_data_triggers(ctx, project, &alarm, number.into(), causing_pipelines);
             }
         }
         Ok(())
@@ -92,8 +99,9 @@ impl State {
                 keeps_serving(", because it is already the last good revision")
             }
             OnAlarm::Rollback => {
+                let requested_target = None;
                 let retired = self
-                    .retired_rollback_target(deployment, number, None)
+                    .retired_rollback_target(deployment, number, requested_target)
                     .map(|earlier| earlier.number);
                 match deployment.successor(number).or(retired) {
                     target @ Some(_)

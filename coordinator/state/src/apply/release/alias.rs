@@ -56,8 +56,10 @@ impl State {
             return Err(CommandError::not_found("alias", change.reference()));
         }
 
-        let rolled_back =
-            change.root.filter(|root| self.describe_rollback(project, *root, &[]).is_some());
+        let changed_servers = &[];
+        let rolled_back = change
+            .root
+            .filter(|root| self.describe_rollback(project, *root, changed_servers).is_some());
         let moved_by = match (task, reason) {
             (Some(task), _) => format!("stage {task}"),
             (None, Some(reason)) if rolled_back.is_some() => {
@@ -125,8 +127,9 @@ impl State {
         principal: &str,
         run: Option<&Run>,
     ) -> AliasTarget {
+        let gate = None;
         let will_deploy =
-            run.is_some_and(|run| !run.release_stages(&change.reference(), None).is_empty());
+            run.is_some_and(|run| !run.release_stages(&change.reference(), gate).is_empty());
         let release = (self.has_release_policy() && !will_deploy).then(|| {
             let known_sources = self.known_sources(change.project, change.model, version.root);
             let model = known_sources
@@ -138,10 +141,12 @@ impl State {
                 sources: run.is_none().then(|| Arc::new(sources)),
                 ..self.next_release(change.project, change.reference(), version, principal)
             };
-            self.store_release(release).2
+            let (_, _, release_number) = self.store_release(release);
+            release_number
         });
 
-        // A person's move must not open the alias to runs that were too old for it before.
+        // A person's move keeps the previous origin, so that runs which were too old to move the
+        // alias before still are.
         let previous = self.targets_of((change.project, change.model, change.alias)).settled;
         AliasTarget {
             version: version.number,

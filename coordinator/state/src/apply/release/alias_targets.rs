@@ -1,4 +1,5 @@
-//! Writes aliases: final moves, pending moves and their ends, and the moves of rollbacks.
+//! Writes aliases: final (settled) moves, pending moves and their ends, and the moves of rollbacks.
+//! A pending move is undone unless its release reaches production.
 
 use std::sync::Arc;
 
@@ -24,7 +25,8 @@ pub(super) struct AliasWrite {
     pub(super) by: String,
     /// Whether the write counts as a move even if the version stays.
     pub(super) is_explicit: bool,
-    /// The pipelines that the write goes back to. `None` keeps those of the last move.
+    /// The pipelines whose runs led to the write, for data triggers. `None` keeps those of the last
+    /// move.
     pub(super) causes: Option<Vec<PipelineName>>,
 }
 
@@ -127,7 +129,8 @@ impl State {
         };
 
         let is_newer = |target: &AliasTarget| {
-            self.rule_on_age(run, "", target.origin.as_deref()) != Ok(Vec::new())
+            let unnamed_target = "";
+            self.rule_on_age(run, unnamed_target, target.origin.as_deref()) != Ok(Vec::new())
         };
         if targets.settled.as_ref().is_some_and(is_newer)
             || targets.pending.iter().any(|target| target.release == Some(release.number))
@@ -188,8 +191,9 @@ impl State {
         self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: false, causes: None });
     }
 
-    /// Returns an alias that a stage of `run` moved to what the deployment serves. A stage's call comes
-    /// before the release's sources are known, so only its deploy stage finds that they were rolled back.
+    /// Moves an alias that a stage of `run` moved back to what the deployment serves. A stage's MLflow
+    /// call comes before the release's sources are known, so only its deploy stage finds that they
+    /// were rolled back.
     pub(super) fn withdraw_stage_move(
         &mut self,
         ctx: &mut ApplyContext,
@@ -214,7 +218,8 @@ impl State {
         Some(())
     }
 
-    /// Returns the alias that `bad` follows to the model of `good`, unless it has moved since.
+    /// Moves the alias that the revision `bad` follows back to the model of `good`, unless it has
+    /// moved since.
     pub(super) fn move_alias_back(
         &mut self,
         ctx: &mut ApplyContext,
@@ -286,7 +291,8 @@ impl State {
         })
     }
 
-    /// If `deployment` only stages models, returns what production serves under the alias of `bad`.
+    /// If `deployment` is a staging deployment, returns what production serves under the alias of
+    /// `bad`. A revision that has the model of `bad` is preferred.
     fn production_revision(
         &self,
         (project, deployment): DeploymentKey<'_>,

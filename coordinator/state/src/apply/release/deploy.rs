@@ -70,16 +70,18 @@ impl State {
             };
         }
 
+        // Before state version 5 there are no releases, and no fingerprints of the server code.
+        let (release, server_code) = (None, None);
         self.check_not_rolled_back(deployment_key, &spec, &changed_servers)
             .map_err(CommandError::precondition)?;
         self.check_routable(deployment_key, &spec).map_err(CommandError::precondition)?;
 
         if let (Some(task), Some(number)) =
-            (&task, self.identical_serving_revision(deployment_key, &spec, None))
+            (&task, self.identical_serving_revision(deployment_key, &spec, server_code))
         {
             return self.finish_unchanged(ctx, task, &name, number);
         }
-        Ok(CommandReply::Revision(self.new_revision(ctx, deployment_key, spec, task, None)?))
+        Ok(CommandReply::Revision(self.new_revision(ctx, deployment_key, spec, task, release)?))
     }
 
     /// Ends a deploy stage whose deployment already serves what it asks for.
@@ -105,10 +107,12 @@ impl State {
         (project, name): DeploymentKey<'_>,
         spec: &RevisionSpec,
     ) -> Result<(), String> {
-        let is_worker = |spec: &RevisionSpec| spec.protocol == Protocol::None;
+        let takes_no_requests = |spec: &RevisionSpec| spec.protocol == Protocol::None;
         let serving =
             self.deployment(project, name).and_then(|deployment| deployment.serving_or_displaced());
-        if serving.is_some_and(|serving| is_worker(&serving.spec) != is_worker(spec)) {
+        if serving
+            .is_some_and(|serving| takes_no_requests(&serving.spec) != takes_no_requests(spec))
+        {
             return Err(format!(
                 "{name} cannot change to or from `protocol: none` while it runs; use another name, \
                  or run `runyard deploy rm {name}` first"

@@ -60,7 +60,7 @@ impl State {
         self.follow_request(deployment).filter(|request| request.approver.is_none())
     }
 
-    /// Describes the rollout in progress or the release that waits, with the command that frees it.
+    /// Describes the rollout in progress or the release that waits, with the command that lets it go on.
     pub fn describe_next_release(&self, deployment: &Deployment) -> Option<String> {
         deployment.describe_rollout().or_else(|| {
             let FollowRequest { version, role, .. } = self.awaited_follow_request(deployment)?;
@@ -79,7 +79,8 @@ impl State {
         &self,
         deployment: &Deployment,
     ) -> Option<RequiredApproval> {
-        let required = self.required_approvals((&deployment.project, &deployment.name), None);
+        let run = None;
+        let required = self.required_approvals((&deployment.project, &deployment.name), run);
         let required = required.into_iter().max_by_key(|required| required.role)?;
 
         let approved = self.follow_request(deployment).filter(|request| request.approver.is_some());
@@ -109,11 +110,9 @@ impl State {
                 return Err(CommandError::precondition(reason));
             }
         };
-        if self.supersede_rollout(
-            ctx,
-            deployment_key,
-            &format!("the move of {}", spec.reference()),
-        )? {
+        let newer = format!("the move of {}", spec.reference());
+        let has_superseded_rollout = self.supersede_rollout(ctx, deployment_key, &newer)?;
+        if has_superseded_rollout {
             return Ok(CommandReply::Done);
         }
 
@@ -134,7 +133,14 @@ impl State {
         self.deployment_mut(project, name)?.follow_request = None;
         let release = (serving.release.clone().zip(target.release))
             .map(|(serving, number)| RevisionRelease { number, ..serving });
-        Ok(CommandReply::Revision(self.new_revision(ctx, deployment_key, spec, None, release)?))
+        let deploy_task = None;
+        Ok(CommandReply::Revision(self.new_revision(
+            ctx,
+            deployment_key,
+            spec,
+            deploy_task,
+            release,
+        )?))
     }
 
     fn request_follow_approval(

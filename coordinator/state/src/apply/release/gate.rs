@@ -132,9 +132,10 @@ impl State {
         {
             self.allow_rolled_back_model(&key.project, promotion.root);
         }
+        let new_sources = None;
         let release = promote
             .as_ref()
-            .and_then(|promotion| self.open_gate_release(&run, &key, promotion, None));
+            .and_then(|promotion| self.open_gate_release(&run, &key, promotion, new_sources));
         self.add_approver(release.clone(), &principal);
         self.pass_gate(ctx, &run, &key, promote.as_ref(), release, &format!("approved: {reason}"));
         Ok(CommandReply::Done)
@@ -244,7 +245,7 @@ impl State {
             }
         }
 
-        // An older release passes, and `add_pending_move` leaves the alias with the newer one.
+        // An older release passes, and `add_pending_alias_move` leaves the alias with the newer one.
         if run.policy.no_promote.is_none()
             && let Ruling::Ask(alias_objections) =
                 self.may_move_alias(change, AliasCause::Gate { run, gate, verdict, sources })
@@ -261,7 +262,9 @@ impl State {
         let release = self.open_release(run, &promoted_alias(stage)?, Some(&stage.name));
         let sources = release.and_then(|release| release.sources.as_deref());
 
-        let mut current = self.gate_objections(key, outcome.verdict, false, sources).into_iter();
+        let is_rejected = false;
+        let mut current =
+            self.gate_objections(key, outcome.verdict, is_rejected, sources).into_iter();
         current
             .find(|objection| outcome.objections.iter().all(|shown| shown.kind != objection.kind))
     }

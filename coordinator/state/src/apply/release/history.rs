@@ -66,6 +66,7 @@ impl State {
         self.releases.open.iter().filter_map(|key| self.release(key))
     }
 
+    /// Returns the run's unfinished release of `model` that goes through `gate`, or through no gate.
     pub(super) fn open_release(
         &self,
         run: &Run,

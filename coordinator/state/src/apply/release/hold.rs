@@ -1,4 +1,8 @@
-//! Keeps a rolled-back release out by its sources, because training again gives other weights.
+//! Blocks a rolled-back release by its sources, because training again gives other weights.
+//!
+//! A rollback leaves a *hold* with its *suspects*: the settings, inputs and files of the model and of
+//! its server in which the rolled-back release differed from the restored one. A later release needs
+//! an approval unless it changes one of them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +19,7 @@ use crate::state::State;
 /// Maximum number of sources that a message names.
 const NAMES_SHOWN_MAX: usize = 5;
 
-/// A release that wants to go out.
+/// A release that asks to be promoted or deployed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate<'a> {
     pub(super) project: &'a ProjectName,
@@ -110,8 +114,8 @@ impl State {
             return objections;
         }
 
-        // The weights stay out by themselves too: under another name, or after their hold was lifted
-        // for other weights.
+        // The rolled-back weights are also blocked without a hold: under another model name, or
+        // after their hold was lifted for other weights.
         for rollback in self.open_rollbacks(project, root) {
             let kind = ObjectionKind::RolledBack(rollback.revision_ref());
             let has_new_server = self.holds_in(project).any(|hold| {
@@ -137,7 +141,8 @@ impl State {
         Some((&sources.model, &sources.servers.get(&deployment.name)?.sources))
     }
 
-    /// Keeps out the sources in which `bad` differs from `good`, or all of them without a `good`.
+    /// Blocks the sources in which the rolled-back revision `bad` differs from the restored revision
+    /// `good`, or all of them without a `good`.
     pub(super) fn add_hold(
         &mut self,
         deployment: &Deployment,
@@ -164,7 +169,8 @@ impl State {
             }
         }
 
-        // A rollback to `bad` from a revision with the same sources had nothing to suspect.
+        // An earlier rollback to `bad` from a revision with the same sources left a hold without
+        // suspects. The new hold replaces it.
         let sources = self.revision_sources(deployment, bad);
         let replaced = self.holds_in(&deployment.project).filter(|hold| {
             let revision = deployment.revision(hold.rollback.revision);
@@ -220,7 +226,8 @@ impl State {
                 .holds
                 .remove_mut(&(project.clone(), (deployment.name.clone(), sibling.number)));
         }
-        self.mark_release_rolled_back(deployment, revision, None);
+        let no_cause = None;
+        self.mark_release_rolled_back(deployment, revision, no_cause);
     }
 
     /// Lifts the rollbacks that an approver of the model `root` was shown, and no others.
@@ -238,7 +245,7 @@ impl State {
         }
     }
 
-    /// Clears the model in the holds that `is_cleared` selects. Their servers stay out.
+    /// Stops suspecting the model in the holds that `is_cleared` selects. Their servers stay blocked.
     pub(super) fn stop_blaming_model(
         &mut self,
         project: &ProjectName,
@@ -257,7 +264,7 @@ impl State {
         }
     }
 
-    /// Clears the model of a revision that now serves it with a corrected server.
+    /// Stops suspecting the model of a revision that now serves it with a corrected server.
     pub(super) fn clear_model_of(&mut self, deployment: &Deployment, revision: &Revision) {
         let project = &deployment.project;
         let spec = &revision.spec;

@@ -133,7 +133,8 @@ impl State {
         Some(())
     }
 
-    /// Marks the rolled-back releases, and holds those after which no run has deployed.
+    /// Marks the rolled-back releases, and adds a rollback hold, which blocks their sources, for
+    /// those after which no run has deployed.
     fn migrate_rollbacks(&mut self, deployment: &Deployment) {
         for bad in deployment.current_revisions() {
             if bad.state != RevisionState::RolledBack
@@ -152,7 +153,8 @@ impl State {
             let rollback = recorded.unwrap_or_else(|| {
                 let age = self.clock.elapsed.0.saturating_sub(bad.since.0);
                 let at = TimestampMs(self.clock.wall.0.saturating_sub(age));
-                ModelRollback::new(key.0, key.1, at, format!("({})", bad.reason))
+                let (name, number) = key;
+                ModelRollback::new(name, number, at, format!("({})", bad.reason))
             });
 
             let has_successor = deployment.current_revisions().iter().any(|later| {
@@ -181,11 +183,13 @@ impl State {
         let target = targets.settled.as_mut()?;
 
         let reference = ModelRef { name: model.name.clone(), at: ModelAt::Alias(name.clone()) };
-        let release = self.earlier_release(model, reference, target.version, target.at, None)?;
+        let any_run = None;
+        let release = self.earlier_release(model, reference, target.version, target.at, any_run)?;
         if !target.by_hand {
             target.origin = self.earlier_origin(&release);
         }
-        target.release = Some(self.store_release(release).2);
+        let (_, _, release_number) = self.store_release(release);
+        target.release = Some(release_number);
         self.write_alias(
             ctx,
             key,
@@ -244,7 +248,8 @@ impl State {
             }));
 
         self.task_mut(&key).ok()?.gate.as_mut()?.objections = objections;
-        self.open_or_update_release(run, &promoted_alias(stage)?, Some(stage), &candidate, None);
+        let sources = None;
+        self.open_or_update_release(run, &promoted_alias(stage)?, Some(stage), &candidate, sources);
         Some(())
     }
 
@@ -256,7 +261,8 @@ impl State {
         release: &Release,
     ) -> Option<()> {
         let (key, _) = release.alias_key().zip(release.gate.as_ref())?;
-        let (_, production) = run.release_stages(&release.model, None).pop()?;
+        let gate = None;
+        let (_, production) = run.release_stages(&release.model, gate).pop()?;
         let serving = self.deployment(&run.project, &production.name)?.serving_or_displaced()?;
         let mut targets = self.targets_of(key);
         let release_target = targets

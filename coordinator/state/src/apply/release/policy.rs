@@ -85,7 +85,9 @@ impl State {
         let name = change.reference();
         let alias = self.alias(project, change.model, change.alias);
         let is_protected = alias.is_some_and(|alias| alias.protected);
-        let rollback = change.root.and_then(|root| self.describe_rollback(project, root, &[]));
+        let changed_servers = &[];
+        let rollback =
+            change.root.and_then(|root| self.describe_rollback(project, root, changed_servers));
 
         match cause {
             AliasCause::Override => Ruling::Allow,
@@ -145,7 +147,8 @@ impl State {
                 }
 
                 let candidate = Candidate { project, model: change.model, root, sources };
-                objections.extend(self.rollback_objections(candidate, None));
+                let deployment = None;
+                objections.extend(self.rollback_objections(candidate, deployment));
                 Ruling::from_objections(objections)
             }
         }
@@ -159,17 +162,20 @@ impl State {
         cause: ServeCause<'_>,
     ) -> Ruling {
         let deployment = self.deployment(project, name);
+        let changed_servers = &[];
 
         match cause {
             ServeCause::Rollback => {
                 if !self.is_kept_out_of((project, name), spec.model_root) {
                     return Ruling::Allow;
                 }
-                let rollback = self.describe_rollback(project, spec.model_root, &[]);
+                let rollback = self.describe_rollback(project, spec.model_root, changed_servers);
                 rollback.map_or(Ruling::Allow, Ruling::Refuse)
             }
             ServeCause::FollowedAlias => {
-                if let Err(reason) = self.check_not_rolled_back((project, name), spec, &[]) {
+                if let Err(reason) =
+                    self.check_not_rolled_back((project, name), spec, changed_servers)
+                {
                     return Ruling::Refuse(reason);
                 }
 
@@ -219,7 +225,8 @@ impl State {
         }
     }
 
-    /// Returns an objection if `run` is older than `holder`, which has `target` now.
+    /// Returns an objection if `run` is older than `holder`, the run whose release an alias or a
+    /// deployment has now. `target` names that alias or deployment, and only appears in messages.
     ///
     /// # Errors
     /// Fails if no person can have meant to replace the newer release.
@@ -279,9 +286,10 @@ impl State {
             self.model(change.project, change.model)?.version(champion.version)?.root;
         let holder = champion.origin?;
         let is_later_commit = run.origin().descends_from(&holder);
+        let unnamed_target = "";
         let is_earlier_commit_by_hand = holder.descends_from(&run.origin())
             && run.policy.no_promote.is_none()
-            && self.rule_on_age(run, "", Some(&holder)).is_ok();
+            && self.rule_on_age(run, unnamed_target, Some(&holder)).is_ok();
         if Some(champion_root) == change.root || !(is_later_commit || is_earlier_commit_by_hand) {
             return None;
         }

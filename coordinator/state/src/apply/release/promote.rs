@@ -127,7 +127,8 @@ impl State {
         let Some(StageKind::Gate(definition)) = self.kind_of(gate) else { return None };
         let targets = self.targets_of((project, model, &definition.promote.as_ref()?.alias));
         let holder = targets.current()?.origin.as_deref();
-        Some(self.rule_on_age(self.run_of(gate).ok()?, "", holder).is_err())
+        let unnamed_target = "";
+        Some(self.rule_on_age(self.run_of(gate).ok()?, unnamed_target, holder).is_err())
     }
 
     /// Returns why the gate's run may not promote, if so.

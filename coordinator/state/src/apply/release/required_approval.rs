@@ -1,4 +1,4 @@
-//! Remembers the `approval:` on the way to a deployment, so that no other path goes round it.
+//! Remembers the `approval:` on the way to a deployment, so that no other path bypasses it.
 
 use runyard_pipeline::Stage;
 use runyard_types::DeploymentName;
@@ -10,13 +10,13 @@ use crate::state::State;
 
 impl State {
     /// Returns the approvals that a release of `run`, or a moved alias, needs for a deployment. Those
-    /// of runs on their way there count too, or naming such a run's model would go round them.
+    /// of unfinished runs that deploy there count too, or naming such a run's model would bypass them.
     pub(super) fn required_approvals(
         &self,
         (project, name): DeploymentKey<'_>,
         run: Option<&Run>,
     ) -> Vec<RequiredApproval> {
-        // A whole run of the same pipeline shows what its file requires now.
+        // A run with all stages of the same pipeline shows what its file requires now.
         let current_pipeline =
             run.filter(|run| !run.policy.is_partial).map(|run| &run.name.pipeline);
         let runs = self.releasing_runs();

@@ -49,7 +49,8 @@ impl State {
                 return Err(CommandError::precondition(format!("the rollout of {name} is paused")));
             }
             (RevisionStep::Canary, RevisionState::Starting) if previous.is_some() => {
-                self.enter_step(ctx, &deployment, revision, 0)?;
+                let first_step = 0;
+                self.enter_step(ctx, &deployment, revision, first_step)?;
             }
             (RevisionStep::Serving, RevisionState::Starting | RevisionState::Canary) => {
                 self.give_all_traffic(ctx, &deployment, revision)?;
@@ -97,23 +98,25 @@ impl State {
         let progress = self.revision_progress_mut(deployment, revision)?;
         progress.paused_by = None;
         progress.awaits_approval = false;
-        self.set_revision_state(ctx, project, name, number, RevisionState::Serving, "");
+        let no_reason = "";
+        self.set_revision_state(ctx, project, name, number, RevisionState::Serving, no_reason);
         let entity = self.deployment_mut(project, name)?;
         entity.set_serving(Some(number));
 
         // The revision being rolled back may have been stopped to free capacity, so it can differ
         // from `previous`.
-        let leaving = entity.rolling_back_from.take();
-        if let Some(bad) = leaving {
+        let rolled_back = entity.rolling_back_from.take();
+        if let Some(bad) = rolled_back {
             self.abort_revision(ctx, project, name, bad, RevisionState::RolledBack, "rolled back")?;
         }
-        if let Some(previous) = previous.filter(|previous| leaving != Some(*previous)) {
+        if let Some(previous) = previous.filter(|previous| rolled_back != Some(*previous)) {
             let reason = format!("replaced by revision {number}");
             self.set_revision_state(ctx, project, name, previous, RevisionState::Warm, &reason);
         }
 
         self.set_model_version_status(project, name, number, VersionStatus::Served);
-        self.set_served_since_rollback((project, name), revision.spec.model_root, true);
+        let has_served = true;
+        self.set_served_since_rollback((project, name), revision.spec.model_root, has_served);
         self.clear_model_of(deployment, revision);
 
         if let Some(task) = &revision.task
@@ -220,8 +223,8 @@ impl State {
             return Ok(());
         };
 
-        let is_leaving = deployment.rolling_back_from == Some(serving.number);
-        let next = if is_leaving {
+        let is_rolling_back = deployment.rolling_back_from == Some(serving.number);
+        let next = if is_rolling_back {
             self.replacement_rollback_target(&deployment, serving, ended)
         } else {
             Some(serving)
@@ -235,7 +238,7 @@ impl State {
         let reason = format!("revision {} was rolled back", serving.number);
         let details = RollbackDetails { by: &by, reason: &reason, affected_requests: 0 };
         match next {
-            Some(warm) if is_leaving && warm.state == RevisionState::Warm => {
+            Some(warm) if is_rolling_back && warm.state == RevisionState::Warm => {
                 self.roll_back_to_running(ctx, deployment_key, serving.number, warm.number, details)
             }
             _ if deployment.stopped_for_capacity.is_some() => self.recreate_revision_as_serving(
@@ -244,7 +247,7 @@ impl State {
                 serving,
                 next.unwrap_or(serving),
             ),
-            Some(earlier) if is_leaving => {
+            Some(earlier) if is_rolling_back => {
                 self.recreate_earlier_revision(ctx, deployment_key, serving, earlier, details)
             }
             _ => Ok(()),
@@ -264,19 +267,20 @@ impl State {
         next: &Revision,
     ) -> Result<(), CommandError> {
         let (project, name) = deployment_key;
+        let deploy_task = None;
         let number = self.new_revision(
             ctx,
             deployment_key,
             next.spec.for_restart(),
-            None,
+            deploy_task,
             next.release.clone(),
         )?;
         let entity = self.deployment_mut(project, name)?;
         entity.set_serving(Some(number));
 
-        let was_leaving = entity.rolling_back_from.take().is_some();
+        let was_rolling_back = entity.rolling_back_from.take().is_some();
         let is_same = next.number == stopped.number;
-        if was_leaving && is_same {
+        if was_rolling_back && is_same {
             // There is no better revision, so carry the rolled-back status over to the new number.
             entity.rolling_back_from = Some(number);
             entity.latch = entity.latch.max(number);
@@ -285,7 +289,7 @@ impl State {
         let reason = self.wording().revision_restarted();
         self.set_revision_state(ctx, project, name, number, RevisionState::Serving, &reason);
 
-        if was_leaving {
+        if was_rolling_back {
             let to = RevisionState::RolledBack;
             self.set_revision_state(ctx, project, name, stopped.number, to, "rolled back");
             if !is_same {

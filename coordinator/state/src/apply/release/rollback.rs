@@ -78,7 +78,12 @@ impl State {
                 self.deployment_mut(project, name)?.rolling_back_from = None;
                 self.set_model_version_status(project, name, leaving, VersionStatus::Served);
                 if let Some(leaving) = deployment.revision(leaving) {
-                    self.set_served_since_rollback((project, name), leaving.spec.model_root, true);
+                    let has_served = true;
+                    self.set_served_since_rollback(
+                        (project, name),
+                        leaving.spec.model_root,
+                        has_served,
+                    );
                     self.lift_holds_on(&deployment, leaving);
                 }
             }
@@ -167,7 +172,8 @@ impl State {
         if let Some(to) = deployment.successor(from) {
             return self.roll_back_to_running(ctx, deployment_key, from, to, details);
         }
-        if let Some(earlier) = self.retired_rollback_target(&deployment, from, None) {
+        let requested_target = None;
+        if let Some(earlier) = self.retired_rollback_target(&deployment, from, requested_target) {
             if deployment.rolling_revision().is_none() {
                 return self.recreate_earlier_revision(ctx, deployment_key, bad, earlier, details);
             }
@@ -175,7 +181,8 @@ impl State {
         }
 
         // Either another revision is already rolling out, or there is nothing to roll back to.
-        self.record_model_rollback(deployment_key, bad, None, by, reason);
+        let replacement = None;
+        self.record_model_rollback(deployment_key, bad, replacement, by, reason);
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         entity.rolling_back_from = Some(from);
@@ -200,11 +207,12 @@ impl State {
         self.record_model_rollback(deployment_key, bad, Some(earlier), by, reason);
         self.mark_model_rolled_back(ctx, deployment_key, bad, earlier);
 
+        let deploy_task = None;
         let number = self.new_revision(
             ctx,
             deployment_key,
             earlier.spec.for_restart(),
-            None,
+            deploy_task,
             earlier.release.clone(),
         )?;
         let entity = self.deployment_mut(project, name)?;
@@ -247,13 +255,13 @@ impl State {
         };
         let bad = find_revision(from)?;
         let good = find_revision(to)?;
-        let is_target_leaving = deployment.rolling_back_from == Some(to);
+        let is_target_rolling_back = deployment.rolling_back_from == Some(to);
 
         self.record_model_rollback(deployment_key, bad, Some(good), by, reason);
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         entity.set_serving(Some(to));
-        if !is_target_leaving {
+        if !is_target_rolling_back {
             entity.rolling_back_from = None;
         }
 
@@ -285,7 +293,7 @@ impl State {
         }
 
         self.abort_revision(ctx, project, name, from, RevisionState::RolledBack, reason)?;
-        if is_target_leaving {
+        if is_target_rolling_back {
             self.recover_from_failed_revision(ctx, deployment_key, from, "rollback")
         } else {
             Ok(())

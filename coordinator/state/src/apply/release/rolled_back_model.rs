@@ -1,8 +1,8 @@
 //! Keeps the weights of a model that was rolled back from being promoted or deployed again.
 //!
 //! Models are identified by digest, because a cached run registers the same bytes as a new version.
-//! `hold` adds the release's sources from state version 5 on. Under version 4, the leader lists the
-//! revisions whose server a run changes in its command.
+//! From state version 5 on, the module `hold` blocks the release's sources too. Under version 4, a
+//! command's `changed_servers` lists the rolled-back revisions whose server its run changes.
 
 use std::sync::Arc;
 
@@ -185,7 +185,8 @@ impl State {
         at: TimestampMs,
         cause: &str,
     ) {
-        self.set_served_since_rollback((project, name), root, false);
+        let has_served = false;
+        self.set_served_since_rollback((project, name), root, has_served);
 
         let key = (project.clone(), root);
         let mut rollbacks =
@@ -244,10 +245,10 @@ impl State {
             for revision in &deployment.revisions {
                 let root = revision.spec.model_root;
                 let number = revision.number;
-                let is_leaving = deployment.rolling_back_from == Some(number);
+                let is_rolling_back = deployment.rolling_back_from == Some(number);
                 // A rollout that had stopped the serving revision ends as failed when a user rolls
                 // it back.
-                let was_rolled_back = is_leaving
+                let was_rolled_back = is_rolling_back
                     || revision.state == RevisionState::RolledBack
                     || revision.state == RevisionState::Failed
                         && revision.reason.starts_with("rolled back by ");
@@ -258,7 +259,8 @@ impl State {
 
                 if !was_rolled_back {
                     if revision.state.has_served() {
-                        self.set_served_since_rollback(deployment_key, root, true);
+                        let has_served = true;
+                        self.set_served_since_rollback(deployment_key, root, has_served);
                     }
                 } else if !deployment.serves(root)
                     && (self.is_marked_rolled_back(deployment, revision) || is_new_model())

@@ -157,9 +157,11 @@ impl State {
             RolloutAction::Pause => progress.paused_by = Some(principal.clone()),
             RolloutAction::Resume => {
                 progress.paused_by = None;
-                // The pause must not count against the timeout for the start.
+                // The pause must not count against the timeout for the start. Entering the state
+                // again restarts that timeout.
                 if let state @ RevisionState::Starting = revision.state {
-                    self.set_revision_state(ctx, project, name, revision.number, state, "");
+                    let no_reason = "";
+                    self.set_revision_state(ctx, project, name, revision.number, state, no_reason);
                 }
             }
             RolloutAction::Promote => {
@@ -244,7 +246,7 @@ fn check_control<'a>(
 
 impl Revision {
     /// Returns the least role that may do this to the rollout. A submitter can only give an approval
-    /// that is due, and cannot shorten a hold or override a pause.
+    /// that is due, and cannot shorten a step or override a pause.
     pub fn role_for(&self, action: RolloutAction) -> Role {
         let is_due = self.progress.awaits_approval && self.progress.paused_by.is_none();
         match self.approval_for(action) {

@@ -60,12 +60,14 @@ impl State {
             match self.tasks.get(&key).map(|task| task.state) {
                 None => {
                     self.tasks.insert_mut(key.clone(), Arc::new(new_replica(key.clone(), spec)));
-                    self.update_unfinished_task_counts(project, 1, 0);
+                    let (opened, finished) = (1, 0);
+                    self.update_unfinished_task_counts(project, opened, finished);
                 }
                 Some(state) if state.is_final() => {}
                 Some(_) => continue,
             }
-            self.transition_task(ctx, &key, TaskState::Queued, "");
+            let no_reason = "";
+            self.transition_task(ctx, &key, TaskState::Queued, no_reason);
         }
     }
 

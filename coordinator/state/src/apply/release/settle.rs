@@ -73,7 +73,8 @@ impl State {
         }
 
         for release in self.open_releases().cloned().collect::<Vec<_>>() {
-            if describe_new_holds(self, &release, None).is_some() {
+            let deployment = None;
+            if describe_new_holds(self, &release, deployment).is_some() {
                 self.withdraw_move(
                     ctx,
                     &release,
@@ -172,7 +173,7 @@ impl State {
                     || release.gate.is_none()
                     || current.is_some_and(|version| version.root == release.root)
                 {
-                    // No change, no release.
+                    // The run changed nothing, so the history does not list it as a release.
                     self.releases.history.remove_mut(key);
                 }
                 outcome =

@@ -62,8 +62,8 @@ impl State {
     }
 
     /// Marks the releases between `good` and `bad` as rolled back, so that the next rollback does not
-    /// go forward to them. The one that brought the code of `bad` gets a hold of its own, or else the
-    /// next version of the data would free that code.
+    /// go forward to them. The one that brought the code of `bad` gets a rollback hold of its own, or
+    /// else that code would count as changed, and be allowed again, with the next version of the data.
     pub(super) fn hold_skipped_revisions(
         &mut self,
         deployment: &Deployment,

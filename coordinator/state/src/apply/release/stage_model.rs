@@ -118,7 +118,8 @@ impl State {
     }
 
     /// Returns the successful deploy stages before `stage`, each with its revision. There are none
-    /// while a coordinator of release 0.1.0 could lead, which would pass their variables to any agent.
+    /// before state version 4: a coordinator of release 0.1.0 could then lead, and would pass the
+    /// variables that describe these revisions to any agent.
     pub fn staged_revisions<'a>(
         &'a self,
         run: &'a Run,
@@ -153,9 +154,11 @@ impl State {
 
         // The smoke tests may have passed against the old revision.
         for (_, Deploy { name, .. }, revision) in self.staged_revisions(run, stage) {
-            let leaving =
+            let rolling_back_from =
                 self.deployment(&run.project, name).and_then(|staging| staging.rolling_back_from);
-            if revision.state == RevisionState::RolledBack || leaving == Some(revision.number) {
+            if revision.state == RevisionState::RolledBack
+                || rolling_back_from == Some(revision.number)
+            {
                 return Err(format!(
                     "this run's revision {} of {name} was rolled back, so nothing was deployed; see \
                      `runyard events {name}`, and start a new run",
@@ -177,7 +180,8 @@ impl State {
             ));
         }
 
-        // Otherwise this run would pair that release's server with the previous model.
+        // If this commit's gated release has stopped, the alias is back at the previous model. A run
+        // without the gate would pair that model with this commit's server.
         let mut releases = self.releases_of(&run.project, &deploy.model.name);
         if run.policy.omitted_promotions.contains(&deploy.model)
             && let Some(last) =

@@ -28,9 +28,9 @@ struct StageRelease<'a> {
 
 impl StageRelease<'_> {
     fn revision_record(&self) -> RevisionRelease {
-        let Self { run, stage, deploy, key, sources, .. } = self;
+        let Self { run, stage, deploy, key: (_, _, release_number), sources, .. } = self;
         RevisionRelease {
-            number: key.2,
+            number: *release_number,
             origin: Some(Arc::new(run.origin())),
             code: sources.as_ref().and_then(|sources| sources.servers.get(&deploy.name)?.code),
             is_staging: !run.release_stages(&deploy.model, Some(stage)).is_empty(),
@@ -154,8 +154,9 @@ impl State {
         Ok(reply)
     }
 
-    /// Returns whether the release has a gate, or is a whole run of the pipeline that deployed the
-    /// revision. A run that only finds another one's release in place must not overtake the next.
+    /// Returns whether the release has a gate, or its run has all stages of the pipeline that deployed
+    /// the revision. Any other run only finds that release in place, and must not make the pipeline's
+    /// next release count as older.
     fn may_confirm(&self, release: &StageRelease<'_>, number: u32) -> bool {
         let StageRelease { run, deploy, has_gate, .. } = *release;
         let deployment = self.deployment(&run.project, &deploy.name);
@@ -180,7 +181,7 @@ impl State {
         let key = revision.and_then(|revision| revision.release_key(&run.project));
         let release = key.and_then(|key| self.release_mut(&key));
 
-        // A release that stopped at staging hands its revision over.
+        // The revision keeps its release, unless that stopped at staging. Then it gets the new one.
         let mut release_number = newer.number;
         if let Some(release) = release.filter(|release| !release.has_stopped_short()) {
             release.sources = release.sources.take().or(sources.map(Arc::new));

@@ -23,6 +23,10 @@ enum ReleaseTarget {
     Deployment(DeploymentName),
 }
 
+fn every_stage(_: &Stage) -> bool {
+    true
+}
+
 /// Returns the targets of the run's stages that `is_counted` selects and no `if:` keeps from running.
 fn release_targets(run: &Run, is_counted: impl Fn(&Stage) -> bool) -> BTreeSet<ReleaseTarget> {
     let target = |stage: &Stage| {
@@ -65,7 +69,7 @@ impl State {
         let Ok(run) = self.run_of(task).cloned() else { return };
         if self.has_release_policy()
             && run.policy.no_promote.is_none()
-            && !release_targets(&run, |_| true).is_empty()
+            && !release_targets(&run, every_stage).is_empty()
         {
             let key = (run.project.clone(), run.name.clone());
             self.releases.asking_runs.insert_mut(key);
@@ -145,7 +149,7 @@ impl State {
                 && rival.policy.no_promote.is_none()
                 && rival.cancelled.is_none()
                 && self.describe_newer(&run.project, &origin, &rival.origin()).is_some()
-                && remaining.is_subset(&release_targets(rival, |_| true))
+                && remaining.is_subset(&release_targets(rival, every_stage))
         };
 
         let groups = (run.policy.groups.iter())
@@ -158,8 +162,10 @@ impl State {
             return None;
         }
 
+        let unnamed_target = "";
         // An older run that a person submitted later waits for an approval instead.
-        let is_overtaken_by = |holder: &_| self.rule_on_age(run, "", Some(holder)).is_err();
+        let is_overtaken_by =
+            |holder: &_| self.rule_on_age(run, unnamed_target, Some(holder)).is_err();
         let mut rivals = releasing.iter().filter(takes_over);
         if let Some(newer) = rivals
             .find(|rival| self.has_release_candidate(rival) && is_overtaken_by(&rival.origin()))
@@ -208,7 +214,8 @@ impl State {
         for key in open.map(Release::key).collect::<Vec<_>>() {
             self.end_release(ctx, &key, ReleaseOutcome::Superseded(format!("by {newer}")));
         }
-        self.cancel_tasks(ctx, project, &run.name, None, &reason);
+        let only_stage = None;
+        self.cancel_tasks(ctx, project, &run.name, only_stage, &reason);
     }
 
     /// Ends the deployment's rollout, which waits for a person, in favour of the release `newer`.
