@@ -24,7 +24,7 @@ pub fn parse_desired_set(set: wire::DesiredSet) -> DecodedDesiredSet {
     for worker in set.workers {
         let Some(key) = parse_key(&worker.project, &worker.key) else { continue };
         let is_single_node = worker.spec.as_ref().is_none_or(|spec| spec.nnodes <= 1);
-        // A worker that is not part of a gang starts as soon as it is prepared.
+        // `go` means that the whole gang is prepared. A worker without a gang needs no such signal.
         let may_start = worker.go || is_single_node;
         let predecessor = match worker.after.as_str() {
             "" => None,
@@ -59,6 +59,7 @@ pub fn parse_desired_set(set: wire::DesiredSet) -> DecodedDesiredSet {
 
 /// Returns how long an exclusive worker may run after an acknowledged heartbeat.
 fn usable_lease_ms(spec: &wire::WorkerSpec) -> Option<u64> {
+    // The usable part is shorter than the lease, so that the worker has stopped when it expires.
     (spec.lease_ms > 0).then(|| lease_holds(DurationMs(spec.lease_ms), DurationMs(spec.grace_ms)).0)
 }
 

@@ -4,6 +4,9 @@
 //! them in order and passes their results back as further inputs. Any input may arrive twice or
 //! late. `runyard-daemon` drives the state machine in production, the simulation in tests.
 //!
+//! The leader sends the node a desired set: the workers to run, and a tombstone (an order to stop)
+//! for each worker to stop.
+//!
 //! Invariant: a worker stops only because a tombstone names it, or by itself. Its absence from a
 //! desired set never stops it.
 

@@ -108,7 +108,7 @@ pub enum CoreEffect {
     ExtendLease { key: WorkerKey, until_ms: u64 },
     /// Start the worker's shim.
     Start(WorkerKey),
-    /// Watch the worker's processes until `Ended`, and ship its log to the store until `Sealed`.
+    /// Watch the worker's processes until `Ended`, and ship its log until `LogSealed`.
     Follow(WorkerKey),
     /// Ask the worker's shim to stop it.
     Stop { key: WorkerKey, grace_ms: u64 },

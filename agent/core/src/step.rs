@@ -149,6 +149,7 @@ impl AgentCore {
     fn apply_tombstone(&mut self, tombstone: &Tombstone, effects: &mut Vec<CoreEffect>) {
         let key = &tombstone.key;
         let Some(worker) = self.workers.get_mut(key) else { return };
+        // A bug that tests can inject, to show that the simulation detects it.
         if worker.step == LifecycleStep::Running && planted(Bug::TombstoneIgnored) {
             return;
         }
@@ -255,16 +256,21 @@ impl AgentCore {
         }
     }
 
+    /// Publishes the result of a worker that has ended but left a process that cannot be killed.
     fn on_wedged(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         if self.worker_in_step(key, |step| *step == LifecycleStep::Running).is_some() {
-            self.publish(key, false, effects);
+            let all_exited = false;
+            self.publish(key, all_exited, effects);
         }
     }
 
     fn on_ended(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get_mut(key) else { return };
         match &mut worker.step {
-            LifecycleStep::Running => self.publish(key, true, effects),
+            LifecycleStep::Running => {
+                let all_exited = true;
+                self.publish(key, all_exited, effects);
+            }
             LifecycleStep::Publishing { all_exited } => *all_exited = true,
             LifecycleStep::Finished(outcome) => {
                 worker.step = LifecycleStep::Released(outcome.clone());

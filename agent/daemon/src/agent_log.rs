@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use runyard_proto::v1::LogPart;
-use runyard_runtime::clock;
+use runyard_support::wall_ms;
 use tokio::sync::watch;
 
 /// Buffer capacity in bytes. The oldest lines are dropped first.
@@ -38,7 +38,7 @@ impl Default for AgentLogBuffer {
         // A reader that follows across a restart accepts only offsets beyond its position. Deriving
         // the first offset from the clock puts it past anything the old process reached, provided
         // that it logged under 1 MB/s.
-        let end_offset = clock::utc_ms().saturating_mul(1_000);
+        let end_offset = wall_ms().saturating_mul(1_000);
         let lines = Mutex::new(BufferedLines { parts: VecDeque::new(), bytes: 0, end_offset });
         Self(Arc::new(LogBufferShared { lines, written: watch::Sender::new(()) }))
     }
@@ -74,7 +74,7 @@ impl io::Write for AgentLogBuffer {
         let data = Bytes::from(data);
         lines.parts.push_back(LogPart {
             offset,
-            at_ms: clock::utc_ms(),
+            at_ms: wall_ms(),
             stderr: true,
             data,
             cut_bytes: 0,

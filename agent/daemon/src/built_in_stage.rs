@@ -32,7 +32,8 @@ pub fn built_in_stage_main(definition: &Path) -> u8 {
     let reason = plain(&reason);
     // If either write fails, the exit status still reports the failure.
     let _ = writeln!(std::io::stderr(), "error: {reason}");
-    let _ = set_value(ERROR_VALUE, &shorten(&reason, ERROR_CHARS_MAX));
+    let _ = write_output_value(ERROR_VALUE, &shorten(&reason, ERROR_CHARS_MAX));
+    // An error is the infrastructure's fault and is retried, unlike a failure.
     if cause == Cause::Error { TRANSIENT_EXIT } else { 1 }
 }
 
@@ -60,7 +61,7 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
             fs_err::create_dir(folder).map_err(host_error)?;
             fs_err::write(folder.join(RemoteManifest::FILE_NAME), manifest.to_bytes())
                 .map_err(host_error)?;
-            set_value(Preparation::PIN_VALUE, &manifest.pin())?;
+            write_output_value(Preparation::PIN_VALUE, &manifest.pin())?;
             format!("pinned at {}", manifest.pin())
         }
         PreparationStep::Verify => {
@@ -103,7 +104,8 @@ fn check(preparation: &Preparation) -> Result<(), WorkerFailure> {
     }
 }
 
-/// Reads the stage's manifest. For mounted data, it then refers to the path that the agent allowed.
+/// Reads the stage's manifest. For mounted data, replaces its source with the mount path that the
+/// agent has checked against its allowlist.
 fn read_manifest() -> Result<RemoteManifest, WorkerFailure> {
     let folder =
         input_path(Preparation::MANIFEST).ok_or_else(|| WorkerFailure::error("no manifest"))?;
@@ -126,7 +128,7 @@ fn input_path(name: &str) -> Option<PathBuf> {
     std::env::var_os(format!("RUNYARD_INPUT_{}", variable_suffix(name))).map(PathBuf::from)
 }
 
-fn set_value(name: &str, value: &str) -> Result<(), WorkerFailure> {
+fn write_output_value(name: &str, value: &str) -> Result<(), WorkerFailure> {
     let path = std::env::var_os("RUNYARD_OUTPUT").unwrap_or_default();
     fs_err::write(path, format!("{name}={}\n", plain(value))).map_err(host_error)
 }

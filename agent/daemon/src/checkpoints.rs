@@ -51,13 +51,13 @@ fn saves_folder(spec: &WorkerSpec) -> bool {
 /// Saves each of a worker's checkpoints as soon as it is complete, until the worker ends.
 pub(crate) async fn watch_checkpoints(ctx: &Arc<CheckpointContext>) {
     loop {
-        let pause = match &*ctx.worker.watcher().lock().await {
+        let scan_interval = match &*ctx.worker.watcher().lock().await {
             Some(CheckpointWatcher::Folder(folder)) => folder.pause(),
             _ => POLL_INTERVAL,
         };
         // Cancel-safe: a timer and a watched value.
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(scan_interval) => {}
             () = ctx.ended() => return,
         }
         save_checkpoints(ctx).await;
@@ -77,14 +77,14 @@ pub(crate) async fn save_checkpoints(ctx: &Arc<CheckpointContext>) {
         Some(CheckpointWatcher::Entries(dir)) => {
             let dir = Box::pin(save_entries(ctx, dir, keep)).await;
             if let Some(dir) = &dir {
-                let empty = || {
+                let empty_dir_warning = || {
                     if dir.saved_checkpoints().is_empty() {
                         status::nothing_written(ctx)
                     } else {
                         None
                     }
                 };
-                let warning = dir.warning().or_else(empty).unwrap_or_default();
+                let warning = dir.warning().or_else(empty_dir_warning).unwrap_or_default();
                 status::report(ctx, CheckpointStatus { warning, ..Default::default() });
             }
             dir.map(CheckpointWatcher::Entries)
@@ -191,17 +191,17 @@ async fn publish(
     }
 
     let listing = pinned.as_ref().map(|(_, listing)| listing.clone());
-    let warning = status::UploadWarning::new(ctx, &checkpoint.step);
+    let upload_warning = status::UploadWarning::new(ctx, &checkpoint.step);
     let label = format!("checkpoint {}", checkpoint.step);
     let names = [name];
     let publish = async move |uploader: Uploader| {
-        // A checkpoint that cannot be pinned is read in place. Its directory stays open during the
-        // upload, so the path cannot be redirected.
+        // A checkpoint that cannot be pinned with hard links is read in place. Its directory stays
+        // open during the upload, so the path cannot be redirected.
         let published = match listing {
             Some(listing) => uploader.publish(listing).await,
             None => uploader.publish_paths(&root.proc_fd_path(), &names).await,
         };
-        published.inspect_err(|error| warning.report(error))
+        published.inspect_err(|error| upload_warning.report(error))
     };
     let tree = ctx.blobs.retry_until_stored(&label, publish).await?;
     if pinned.is_none() && !dir.is_unchanged(checkpoint) {

@@ -53,7 +53,8 @@ pub(crate) struct ContainerManager {
 impl ContainerManager {
     /// Probes for an engine. Blocks.
     pub(crate) fn probe() -> Self {
-        Self::new(ContainerEngine::find(), None)
+        let first_probe = None;
+        Self::new(ContainerEngine::find(), first_probe)
     }
 
     fn new(

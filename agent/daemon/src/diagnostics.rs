@@ -15,8 +15,8 @@ use runyard_devices::DeviceManager;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{CheckReport, CheckRequest};
 use runyard_proto::v1::HostCheck;
-use runyard_runtime::{Account, Isolation, Launcher, clock};
-use runyard_support::error_chain;
+use runyard_runtime::{Account, Isolation, Launcher};
+use runyard_support::{error_chain, wall_ms};
 use runyard_transport::task::{BlockingError, blocking};
 
 pub use host::{check_open_files, check_python, first_line};
@@ -59,10 +59,11 @@ pub async fn check_host(dir: &Path) -> Vec<HostCheck> {
     checks.push(run_check("disk speed", move || disk::check(&state_dir)).await);
     checks.push(run_check("isolation", probe_isolation).await);
 
+    let node_name = "";
     let devices_config = runyard_devices::DevicesConfig {
         records: Some(dir.join(DEVICES_FILE)),
         is_read_only: true,
-        ..runyard_devices::DevicesConfig::from_environment("")
+        ..runyard_devices::DevicesConfig::from_environment(node_name)
     };
     let devices = match blocking(move || DeviceManager::open(&devices_config)).await {
         Ok(opened) => opened.map(Arc::new).map_err(|error| gpus::unusable_driver(&error)),
@@ -84,7 +85,10 @@ pub async fn check_host(dir: &Path) -> Vec<HostCheck> {
     );
 
     match devices {
-        Ok(devices) => checks.extend(run_gpu_checks(devices, true).await),
+        Ok(devices) => {
+            let agent_is_other_process = true;
+            checks.extend(run_gpu_checks(devices, agent_is_other_process).await);
+        }
         Err(failed_check) => checks.push(failed_check),
     }
     checks.push(host::check_shared_memory());
@@ -94,17 +98,22 @@ pub async fn check_host(dir: &Path) -> Vec<HostCheck> {
 /// Runs the host checks or the node-to-node probe that the coordinator requested, and reports the
 /// results.
 pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request: CheckRequest) {
-    if let Some(probe) = request.way {
-        return node_probe::handle_probe_request(&ctx.client.channels, &request.ticket, &probe)
-            .await;
+    if let Some(node_to_node_probe) = request.way {
+        return node_probe::handle_probe_request(
+            &ctx.client.channels,
+            &request.ticket,
+            &node_to_node_probe,
+        )
+        .await;
     }
 
     let mut checks = vec![check_isolation(&ctx.host.isolation)];
     let dir = ctx.paths.root.clone();
     let agent = ctx.clone();
+    let agent_is_other_process = false;
     let (containers, gpus, python, disk, network) = tokio::join!(
         run_check("containers", move || agent.containers.check(Some(&agent.devices))),
-        run_gpu_checks(ctx.devices.clone(), false),
+        run_gpu_checks(ctx.devices.clone(), agent_is_other_process),
         check_python(),
         run_check("disk speed", move || disk::check(&dir)),
         network::check(ctx.client.channels.bulk()),
@@ -123,7 +132,7 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
         checks.push(run_check("mounts", move || check_mounts(&folders, &users)).await);
     }
 
-    let now_ms = clock::utc_ms();
+    let now_ms = wall_ms();
     let report = CheckReport { ticket: request.ticket, checks, now_ms, ..CheckReport::default() };
     let mut client = AgentClient::new(ctx.client.channels.unary());
     if let Err(status) = client.checked(report).await {
@@ -133,10 +142,13 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
 
 /// Self-tests the idle GPUs and returns the checks of GPU health, self-test results and past
 /// errors.
-async fn run_gpu_checks(devices: Arc<DeviceManager>, beside_agent: bool) -> Vec<HostCheck> {
+async fn run_gpu_checks(
+    devices: Arc<DeviceManager>,
+    agent_is_other_process: bool,
+) -> Vec<HostCheck> {
     gpus::self_test_idle(&devices).await;
     let manager = devices.clone();
-    let health = run_check("GPUs", move || gpus::check(&manager, beside_agent)).await;
+    let health = run_check("GPUs", move || gpus::check(&manager, agent_is_other_process)).await;
     let manager = devices.clone();
     let past_errors = blocking(move || gpus::past_errors(&manager)).await.ok().flatten();
     std::iter::once(health).chain(gpus::self_test_summary(&devices)).chain(past_errors).collect()

@@ -1,6 +1,7 @@
 //! Interactive access to running workers: command execution and port forwarding.
 //!
-//! As for a live log, the agent calls a coordinator back with the ticket that it received in the session.
+//! The agent receives a request in its session, and calls a coordinator back with the request's
+//! ticket. The protocol calls this entering a worker, and the command or port an errand.
 
 mod capture;
 mod process;
@@ -100,16 +101,15 @@ async fn open_streams(
         let worker = running
             .ok_or_else(|| WorkerFailure::failure(format!("{} is not running", handle.key)))?;
 
-        // A worker that deliberately has no isolation is only the client of something isolated, so
-        // entering it would give access to the bare host. Containers are the exception: they are
-        // entered through the engine.
-        let spec = worker.spec().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-        match spec.isolation {
+        // A shim without isolation runs only a client, such as `docker run`, so a command beside it
+        // would have access to the bare host. A container is entered through its engine instead.
+        let shim_spec = worker.spec().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        match shim_spec.isolation {
             IsolationMode::None if handle.spec().image.is_empty() => Err(WorkerFailure::failure(
                 format!("{} has no isolated environment to enter", handle.key),
             )),
             IsolationMode::None | IsolationMode::Auto | IsolationMode::User => {
-                Ok((worker, published_port(&spec.argv)))
+                Ok((worker, published_port(&shim_spec.argv)))
             }
         }
     });

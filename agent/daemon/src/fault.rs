@@ -22,7 +22,7 @@ impl WorkerFailure {
         Self { cause: Cause::Error, reason: reason.into() }
     }
 
-    /// Like [`Self::error`], with the error's whole chain of causes as the message.
+    /// Like [`Self::system_error`], with the error's whole chain of causes as the message.
     pub(crate) fn with_cause_chain(error: &dyn std::error::Error) -> Self {
         Self::error(error_chain(error))
     }

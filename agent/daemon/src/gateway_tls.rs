@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_runtime::clock;
+use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
 use rustls::ServerConfig;
 
@@ -106,7 +106,7 @@ impl GatewayTls {
         let loaded = loaded.map_err(|error| error.to_string())?;
         self.current.set(loaded.map_err(|error| error.to_string())?);
 
-        if self.current.validity().is_some_and(|validity| validity.is_expired(clock::utc_ms())) {
+        if self.current.validity().is_some_and(|validity| validity.is_expired(wall_ms())) {
             return Err(format!("`{}` has expired; renew it", self.files.chain.display()));
         }
         Ok(())

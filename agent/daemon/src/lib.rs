@@ -71,6 +71,7 @@ pub use upgrade::{UpgradeBinary, UpgradeRecord};
 /// Moves this process, and thus its future children, into the agent's part of its cgroup. For use
 /// by a process that supervises an agent. Does nothing if there is no such part.
 pub fn join_agent_cgroup() {
+    // Detecting the layout also moves the process.
     let _ = runyard_runtime::cgroup::CgroupLayout::detect();
 }
 

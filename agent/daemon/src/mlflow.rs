@@ -19,7 +19,7 @@ use axum::http::request::Parts;
 use axum::http::{Request, Uri};
 use axum::response::{IntoResponse as _, Response};
 use runyard_proto::agent::TrackRequestHead;
-use runyard_runtime::clock;
+use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
 use tokio::sync::Semaphore;
 
@@ -65,7 +65,7 @@ async fn forward(
     request: &Parts,
     body: &mut RequestBody,
 ) -> Result<Response, EndpointError> {
-    let at_ms = clock::utc_ms();
+    let at_ms = wall_ms();
     let (job, path_and_query) = authenticate(ctx, &request.uri).ok_or(EndpointError::Expired)?;
     let content_type = request.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let head = TrackRequestHead {
@@ -95,7 +95,7 @@ async fn forward(
     } else if request.uri.path().ends_with("/runs/create")
         && let Some(record) = logged_points::from_created_run(&call.response, at_ms)
     {
-        // Without it, only the run's first point could be taken for that of a later run.
+        // The creation time only helps to detect duplicate points, so a failure is ignored.
         let _ = append_record(job.folder(&ctx.paths), record).await;
     }
 
@@ -122,7 +122,7 @@ fn authenticate<'a>(ctx: &MlflowContext, uri: &'a Uri) -> Option<(Arc<WorkerHand
     (!job.is_finished()).then_some((job, rest))
 }
 
-/// Leaves a record for the worker's series.
+/// Appends a record to the worker's MLflow inbox, from which it is merged into its metric series.
 async fn append_record(folder: PathBuf, record: MlflowRecord) -> Result<(), EndpointError> {
     let appended = blocking(move || record.append(&folder)).await;
     appended.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(|error| {

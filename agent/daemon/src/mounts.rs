@@ -1,6 +1,6 @@
 //! Fingerprints of `mount:` inputs. The coordinator requests one before it places a stage, to look
 //! for a cached result. The agent computes it again after the stage, to detect changes during the
-//! run.
+//! run. The protocol calls such a scan a survey.
 
 mod allowlist;
 mod entries;
@@ -77,6 +77,7 @@ impl MountScanner {
             // Use a dedicated thread rather than the runtime's pool: the scan may never return.
             let thread = std::thread::Builder::new().name("survey".into()).spawn(run_scans);
             if let Err(error) = thread {
+                // Empty the queue. Dropping its senders fails the requests that joined meanwhile.
                 while self.queues.next(mount).is_some() {}
                 return Err(format!("failed to start the scan thread: {error}"));
             }
@@ -127,9 +128,11 @@ impl PendingScan {
 
         let count = self.files() + self.bytes();
         let now = Instant::now();
-        if count != self.last_progress.0 {
-            self.last_progress = (count, now);
+        let (last_count, progressed_at) = &mut self.last_progress;
+        if count != *last_count {
+            (*last_count, *progressed_at) = (count, now);
         }
+        let has_stalled = now - *progressed_at >= STALL_TIMEOUT;
         if self.ticket.has_started() {
             self.started_at.get_or_insert(now);
         }
@@ -141,7 +144,7 @@ impl PendingScan {
             let seconds = LISTING_TIMEOUT.as_secs();
             return Some(Err(format!("listing timed out after {seconds} s ({files} files)")));
         }
-        let has_stalled = now - self.last_progress.1 >= STALL_TIMEOUT;
+
         has_stalled.then(|| Err(format!("the file system has not responded for {STALL_TIMEOUT:?}")))
     }
 

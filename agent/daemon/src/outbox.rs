@@ -119,8 +119,9 @@ impl ReportOutbox {
         });
     }
 
-    /// Returns brief reports of all workers for a hello, and marks every full report as unsent. The
-    /// brief reports omit results, since a partial result would be mistaken for a complete one.
+    /// Returns brief reports of all workers for the hello that opens a session, and marks every full
+    /// report as unsent. The brief reports omit results, since a partial result would be mistaken
+    /// for a complete one.
     pub(crate) fn reports_for_hello(&self) -> Vec<WorkerReport> {
         self.with_state(|state| {
             state.urgent = state.reports.keys().cloned().collect();

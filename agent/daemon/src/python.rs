@@ -41,7 +41,8 @@ pub(crate) struct ResolvedPythonEnv {
     pub(crate) notices: Vec<String>,
 }
 
-/// Adds what the stage and its run decide to what the files say.
+/// Completes `spec`, which was read from the requirements files, with the stage's `python:`
+/// settings and variables, and pins its git requirements to the commits that the run resolved.
 pub(crate) fn apply_stage(spec: &mut EnvironmentSpec, python: &Python, stage: &WorkerSpec) {
     let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     spec.python = non_empty(&python.version);

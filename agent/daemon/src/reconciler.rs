@@ -7,6 +7,7 @@ use runyard_agent_core::{
     AgentCore, CoreEffect, CoreInput, RecoveredWorker, ReportedPhase, WorkerStatus, write_status,
 };
 use runyard_proto::agent as wire;
+use runyard_support::wall_ms;
 use runyard_types::{TimestampMs, WorkerKey};
 use tokio::sync::{Notify, mpsc};
 
@@ -192,7 +193,7 @@ fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, job: &Arc<WorkerH
 
     let (log_ctx, inbox, handle) = (log_ctx.clone(), ctx.inbox.clone(), job.clone());
     ctx.tasks.spawn("seal", async move {
-        // Wait for both: `Sealed` allows the removal of the directory that they read.
+        // Wait for both: `LogSealed` allows the removal of the directory that they read.
         let (sealed, ()) =
             tokio::join!(logs::follow(&log_ctx, &handle), logs::follow_metrics(&log_ctx, &handle));
         if sealed {
@@ -209,7 +210,7 @@ fn hold_devices(ctx: &WorkerContext, job: &WorkerHandle) {
 
     // An adopted worker has held its devices since it started.
     let started_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
-    let since_ms = if started_ms > 0 { started_ms } else { runyard_runtime::clock::utc_ms() };
+    let since_ms = if started_ms > 0 { started_ms } else { wall_ms() };
     let earlier_usage = job.adopted().map(|adopted| adopted.device_usage).unwrap_or_default();
     let share = spec.gpu_share.map(|share| share.thousandths);
 

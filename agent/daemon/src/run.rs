@@ -145,6 +145,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
     tracing::info!(workers = recovered.len(), node = %agent.config.node, "agent started");
     // The first hello must list every worker: the leader treats unlisted ones as gone.
     for worker in &recovered {
+        // An empty update creates the worker's report.
         agent.outbox.update_later(&worker.key, |_| {});
     }
 
@@ -357,9 +358,9 @@ async fn expire(cache: Arc<CacheContext>, outbox: Arc<ReportOutbox>, inbox: Reco
             tracing::error!(%error, "failed to enforce cache limits");
         }
 
-        for (key, uid) in cache.registry.released(&outbox) {
+        for (key, unique_name) in cache.registry.released(&outbox) {
             let paths = cache.paths.clone();
-            if blocking(move || worker::is_expired(&paths, &uid)).await.unwrap_or(false) {
+            if blocking(move || worker::is_expired(&paths, &unique_name)).await.unwrap_or(false) {
                 inbox.send_input(CoreInput::Expired { key }).await;
             }
         }

@@ -67,6 +67,7 @@ async fn collect(
                 .filter_map(|process| family.iter().find(|current| current.pid == process.pid));
             still_present.any(|current| letters.contains(current.state))
         };
+        // The state letters of `/proc/PID/stat`.
         let state = match (has_state("Tt"), has_state("D")) {
             (true, _) => ProcessState::Stopped,
             (false, true) => ProcessState::DiskWait,

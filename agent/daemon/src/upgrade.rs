@@ -122,9 +122,8 @@ pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
     ctx.tasks.spawn_io("upgrade", async move {
         match fetch(&task_ctx, &order).await {
             Ok(file) => {
-                let within = Duration::from_millis(order.within_ms);
-                let binary =
-                    UpgradeBinary { order: number, file, version: order.version, timeout: within };
+                let timeout = Duration::from_millis(order.within_ms);
+                let binary = UpgradeBinary { order: number, file, version: order.version, timeout };
                 let _ = installer.send(binary).await;
                 wait_for_result(&task_ctx, number).await;
             }

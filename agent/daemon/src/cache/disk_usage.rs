@@ -32,7 +32,7 @@ pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
         && engine.store().and_then(file_system_device) == state_device
     {
         // Layers shared by several images count for each. The figure is only a hint for pruning.
-        let (images, _) = ctx.stores.images.list_present(&engine);
+        let (images, _engine_responds) = ctx.stores.images.list_present(&engine);
         let bytes = images.iter().map(|image| image.bytes).sum();
         sizes.push(("stage container images".into(), bytes));
     }
@@ -45,7 +45,9 @@ fn describe_largest(mut sizes: Vec<(String, u64)>, used_total: u64) -> String {
     sizes.push(("non-Runyard files".into(), used_total.saturating_sub(runyard_bytes)));
 
     sizes.retain(|(_, bytes)| *bytes > 0);
-    sizes.sort_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
+    sizes.sort_by(|(a_owner, a_bytes), (b_owner, b_bytes)| {
+        b_bytes.cmp(a_bytes).then_with(|| a_owner.cmp(b_owner))
+    });
     sizes.truncate(LISTED_MAX);
 
     let descriptions =

@@ -3,8 +3,7 @@
 
 use std::path::Path;
 
-use runyard_runtime::clock;
-use runyard_support::error_chain;
+use runyard_support::{error_chain, wall_ms};
 use runyard_types::ImageRef;
 
 use super::inventory::epoch_ms;
@@ -52,14 +51,16 @@ impl EvictionCandidate {
 pub(crate) fn enforce_limits(ctx: &CacheContext) {
     if let Some(age) = ctx.age_max {
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let cutoff_ms = clock::utc_ms().saturating_sub(age);
-        let (_, bytes) = ctx.stores.files.prune(cutoff_ms, 0, false);
+        let cutoff_ms = wall_ms().saturating_sub(age);
+        let (keep_bytes, dry_run) = (0, false);
+        let (_usage, bytes) = ctx.stores.files.prune(cutoff_ms, keep_bytes, dry_run);
         if bytes > 0 {
             tracing::info!(bytes, "evicted unused code and input files");
         }
 
-        let expired =
-            idle_entries(ctx, |_| true).into_iter().take_while(|(used_ms, _)| *used_ms < cutoff_ms);
+        let expired = idle_entries(ctx, |_store| true)
+            .into_iter()
+            .take_while(|(used_ms, _)| *used_ms < cutoff_ms);
         for (_, candidate) in expired {
             candidate.remove(ctx);
         }
@@ -73,7 +74,8 @@ pub(crate) fn enforce_limits(ctx: &CacheContext) {
             EvictionCandidate::Environment(environment.key),
         )
     });
-    let caches = frameworks::list(ctx, true).into_iter();
+    let with_sizes = true;
+    let caches = frameworks::list(ctx, with_sizes).into_iter();
     let caches =
         caches.map(|cache| (cache.used_ms, cache.bytes, EvictionCandidate::Frameworks(cache.name)));
     shrink(environments.chain(caches).collect(), ctx.bytes_max, |candidate| candidate.remove(ctx));
@@ -99,7 +101,9 @@ pub(crate) fn free_disk_space(ctx: &CacheContext, bytes_to_free: impl Fn() -> Op
         // Removing a file that a workspace shares frees no space, so measure again after each pass.
         while let Some(bytes) = bytes_to_free() {
             let keep_bytes = ctx.stores.files.bytes().saturating_sub(bytes);
-            if ctx.stores.files.prune(cutoff_ms, keep_bytes, false).1 == 0 {
+            let dry_run = false;
+            let (_usage, pruned_bytes) = ctx.stores.files.prune(cutoff_ms, keep_bytes, dry_run);
+            if pruned_bytes == 0 {
                 return;
             }
         }
@@ -131,8 +135,9 @@ fn idle_entries(
         );
     }
     if includes_store(FrameworkCaches::new(&ctx.paths).folder()) {
+        let with_sizes = false;
         let idle =
-            frameworks::list(ctx, false).into_iter().filter(|cache| cache.held_by.is_empty());
+            frameworks::list(ctx, with_sizes).into_iter().filter(|cache| cache.held_by.is_empty());
         entries
             .extend(idle.map(|cache| (cache.used_ms, EvictionCandidate::Frameworks(cache.name))));
     }

@@ -10,10 +10,11 @@ use crate::worker::{FrameworkCache, FrameworkCaches};
 /// The kind of these entries in a cache listing.
 const KIND: &str = "frameworks";
 
-/// Lists the entries, least recently used first. Walks them only if `with_sizes`.
+/// Lists the caches, least recently used first, and marks those in use as used now. Sizes are 0
+/// unless `with_sizes`, because they take a directory walk.
 pub(super) fn list(ctx: &CacheContext, with_sizes: bool) -> Vec<CacheItem> {
     let caches = FrameworkCaches::new(&ctx.paths);
-    let item = |FrameworkCache { name, last_used: used }: FrameworkCache| {
+    let item = |FrameworkCache { name, last_used }: FrameworkCache| {
         let users = ctx.registry.framework_cache_users(FrameworkCaches::project(&name));
         if !users.is_empty() {
             caches.touch(&name);
@@ -23,7 +24,7 @@ pub(super) fn list(ctx: &CacheContext, with_sizes: bool) -> Vec<CacheItem> {
             bytes: if with_sizes { caches.bytes(&name) } else { 0 },
             name,
             count: 1,
-            used_ms: epoch_ms(used),
+            used_ms: epoch_ms(last_used),
             held_by: users.join(", "),
             ..CacheItem::default()
         }

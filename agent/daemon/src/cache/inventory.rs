@@ -28,6 +28,7 @@ pub(crate) async fn handle_cache_request(
         Err(error) => (None, error.to_string()),
     };
 
+    // The ticket tells the coordinator which waiting request the `Cached` RPC answers.
     let report = CacheReport { ticket: request.ticket, found: listing, refused: error_message };
     let mut client = AgentClient::new(channels.unary());
     if let Err(status) = client.cached(report).await {
@@ -62,7 +63,8 @@ fn list_and_prune(ctx: &CacheContext, prune: Option<CachePrune>) -> NodeCacheRes
     let rule = PruneRule::from_request(prune);
     let mut items = vec![prune_files(ctx, rule)];
     items.extend(prune_environments(ctx, rule));
-    items.extend(prune_items(frameworks::list(ctx, true), rule, |name| {
+    let with_sizes = true;
+    items.extend(prune_items(frameworks::list(ctx, with_sizes), rule, |name| {
         frameworks::remove(ctx, name)
     }));
     items.extend(prune_images(ctx, rule));

@@ -39,8 +39,8 @@ const LATER_UNMARKED_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) struct CheckpointDir {
     /// The stage's working directory. The stage may replace anything under it with a symlink to
     /// anywhere.
-    work: PathBuf,
-    /// The checkpoint directory, relative to `work`.
+    work_dir: PathBuf,
+    /// The checkpoint directory, relative to `work_dir`.
     path: RelPath,
     /// The watch for renames. Without it, renames are inferred from timestamps.
     renames: Option<Inotify>,
@@ -86,6 +86,7 @@ struct CheckpointIdentity {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct UploadedCheckpoint {
     step: String,
+    /// The digest of its tree in the blob store.
     root: String,
     bytes: u64,
     saved_ms: u64,
@@ -103,8 +104,8 @@ pub(super) struct CompletedCheckpoint {
 
 impl CheckpointDir {
     /// Starts tracking before the stage starts. Existing entries are treated as already saved.
-    pub(crate) fn begin(work: &Path, path: RelPath) -> io::Result<Self> {
-        let mut checkpoints = Self::new(work, path, CheckpointIndex::default());
+    pub(crate) fn begin(work_dir: &Path, path: RelPath) -> io::Result<Self> {
+        let mut checkpoints = Self::new(work_dir, path, CheckpointIndex::default());
         let root = checkpoints.open().map_err(|error| io::Error::other(error_chain(&error)))?;
         let folder = root.proc_fd_path();
         checkpoints.read_renames(&folder);
@@ -117,17 +118,16 @@ impl CheckpointDir {
         Ok(checkpoints)
     }
 
-    /// Resumes tracking for a stage that an earlier agent process started. `worker_dir` is the worker's
-    /// directory.
-    pub(super) fn adopt(work: &Path, path: RelPath, worker_dir: &Path) -> Self {
+    /// Resumes tracking for a stage that an earlier agent process started.
+    pub(super) fn adopt(work_dir: &Path, path: RelPath, worker_dir: &Path) -> Self {
         let index = std::fs::read(worker_dir.join(INDEX_FILE)).ok();
         let index = index.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        Self::new(work, path, index.unwrap_or_default())
+        Self::new(work_dir, path, index.unwrap_or_default())
     }
 
-    fn new(work: &Path, path: RelPath, index: CheckpointIndex) -> Self {
+    fn new(work_dir: &Path, path: RelPath, index: CheckpointIndex) -> Self {
         Self {
-            work: work.to_owned(),
+            work_dir: work_dir.to_owned(),
             path,
             renames: None,
             renamed: BTreeSet::new(),
@@ -141,7 +141,7 @@ impl CheckpointDir {
 
     /// Opens the current checkpoint directory without following symlinks.
     pub(super) fn open(&self) -> Result<RootDir, FileError> {
-        RootDir::open(&self.work)?.open_subdir(&self.path)
+        RootDir::open(&self.work_dir)?.open_subdir(&self.path)
     }
 
     /// Returns the complete, unsaved checkpoints in order of completion.

@@ -28,11 +28,13 @@ use manifest::FolderManifest;
 
 /// Returns whether an entry at the top of a checkpoint directory may be meant as a checkpoint.
 pub(super) fn may_be_checkpoint(name: &str) -> bool {
-    let role = names::role(&format!("{name}/state"), false);
+    let is_renamed = false;
+    // If the entry is a directory, its name decides the role of a file inside it.
+    let inner_role = names::role(&format!("{name}/state"), is_renamed);
     let is_state = |role| matches!(role, names::FileRole::Weights | names::FileRole::Data);
     !names::is_temporary(name)
-        && is_state(names::role(name, false))
-        && (is_state(role) || name == "lightning_logs")
+        && is_state(names::role(name, is_renamed))
+        && (is_state(inner_role) || name == "lightning_logs")
 }
 
 /// The snapshot that an attempt starts from.
@@ -42,8 +44,8 @@ pub(super) struct RestoredSnapshot {
     manifest: FolderManifest,
 }
 
-/// Writes the snapshot whose parts are `roots` into the directory `folder`. `worker_dir` is the worker's
-/// directory.
+/// Downloads a snapshot into the directory `folder`. `roots` has one tree for each worker that
+/// saved a part of it.
 pub(super) async fn restore(
     downloader: &Downloader,
     roots: Vec<Digest>,

@@ -20,7 +20,7 @@ const PINNED: &str = "pinned";
 pub(super) struct PinnedCheckpoint(PathBuf);
 
 impl PinnedCheckpoint {
-    /// Creates the empty directory within the worker's directory `worker_dir`.
+    /// Creates the empty directory for the links in `worker_dir`.
     pub(super) fn empty(worker_dir: &Path) -> std::io::Result<Self> {
         let path = worker_dir.join(PINNED);
         // Remove the leftovers of a crashed agent.

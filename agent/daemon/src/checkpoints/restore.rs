@@ -23,7 +23,9 @@ pub(crate) async fn restore(
     let invalid =
         |error: &dyn std::fmt::Display| WorkerFailure::failure(format!("`checkpoint`: {error}"));
     let path = RelPath::parse(&rule.path).map_err(|error| invalid(&error))?;
-    if reject_symlink_in_path("", &path, &ctx.work).is_err() {
+    // The error is replaced below, so it needs no input name.
+    let input_name = "";
+    if reject_symlink_in_path(input_name, &path, &ctx.work).is_err() {
         let message = format!(
             "`{path}` passes through a symlink or a `mount:` input; use a different `path`"
         );
@@ -32,6 +34,7 @@ pub(crate) async fn restore(
 
     let folder = ctx.work.join(path.as_str());
     let mut restored = RestoredSnapshot::default();
+    // `step` names the checkpoint to resume from, and is empty if there is none.
     if !rule.step.is_empty() {
         let label = format!("checkpoint {}", rule.step);
         let downloaded = restore_checkpoint_files(ctx, &label, rule, &folder).await;

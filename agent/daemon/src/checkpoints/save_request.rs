@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
 
 use super::CheckpointContext;
@@ -28,7 +29,7 @@ pub(crate) enum SaveReason {
     TimeLimit,
 }
 
-/// Returns why the stage was asked to save and exit, if it was. `worker_dir` is the worker's directory.
+/// Returns why the stage was asked to save and exit, if it was.
 pub(crate) fn requested_save_reason(worker_dir: &Path) -> Option<SaveReason> {
     match std::fs::read(worker_dir.join(REASON_FILE)).ok()?.as_slice() {
         b"limit" => Some(SaveReason::TimeLimit),
@@ -45,7 +46,7 @@ pub(crate) fn record_termination(ctx: &CheckpointContext) {
     }
 }
 
-/// Returns whether the stage has been told to terminate. `worker_dir` is the worker's directory.
+/// Returns whether the stage has been told to terminate.
 pub(super) fn is_terminating(worker_dir: &Path) -> bool {
     worker_dir.join(TERMINATING_FILE).exists()
 }
@@ -67,7 +68,7 @@ pub(crate) async fn save_and_exit(ctx: &CheckpointContext, timeout: Duration) {
 }
 
 async fn wait_for_save_in_progress(ctx: &CheckpointContext) {
-    let since_ms = runyard_runtime::clock::utc_ms();
+    let since_ms = wall_ms();
     while !ctx.is_finished() {
         match &*ctx.worker.watcher().lock().await {
             Some(CheckpointWatcher::Folder(folder)) if !folder.is_settled(since_ms) => {}
@@ -86,7 +87,7 @@ pub(crate) async fn checkpoint_before_time_limit(ctx: &CheckpointContext) {
     let started_ms = ctx.outbox.get(&ctx.key).map_or(0, |report| report.started_ms);
     let ran_ms = match started_ms {
         0 => 0,
-        started_ms => runyard_runtime::clock::utc_ms().saturating_sub(started_ms),
+        started_ms => wall_ms().saturating_sub(started_ms),
     };
 
     // Cancel-safe: a timer and a watched value.
@@ -119,7 +120,8 @@ async fn request_save(ctx: &CheckpointContext, reason: SaveReason) -> usize {
         let reason_file = worker_dir.join(REASON_FILE);
         fs_err::write(&reason_file, reason_text)
             .map_err(|error| WorkerFailure::error(error.to_string()))?;
-        // Fails if the directory is missing, which means that the worker has no ranks that read it.
+        // Ranks that the agent launched look for this file. Other workers lack its directory, and
+        // the write fails.
         let ranks_marker = worker_dir.join(worker_layout::SAVE_REQUESTED);
         let _ = std::fs::write(&ranks_marker, "");
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use runyard_blobs::TransferError;
 use runyard_proto::agent::CheckpointStatus;
-use runyard_support::error_chain;
+use runyard_support::{error_chain, wall_ms};
 use runyard_types::WorkerKey;
 
 use super::CheckpointContext;
@@ -26,7 +26,7 @@ pub(super) fn report(ctx: &CheckpointContext, status: CheckpointStatus) {
 pub(super) fn nothing_written(ctx: &CheckpointContext) -> Option<String> {
     let spec = ctx.spec();
     let started_ms = ctx.outbox.get(&ctx.key)?.started_ms;
-    let ran_ms = runyard_runtime::clock::utc_ms().saturating_sub(started_ms);
+    let ran_ms = wall_ms().saturating_sub(started_ms);
     let path = &spec.checkpoints.as_ref()?.path;
 
     (spec.rank == 0 && started_ms > 0 && ran_ms >= NOTHING_WRITTEN_MS).then(|| {

@@ -67,7 +67,7 @@ impl TransferPool {
         self.run(&self.data, cancel, work).await
     }
 
-    /// Like `data`, but for a log segment, using the log permits.
+    /// Like [`Self::run_data_transfer`], but for a log segment, using the log permits.
     pub(crate) async fn log<T, F, W>(
         &self,
         cancel: &CancellationToken,

@@ -1,4 +1,8 @@
 //! Resolves an image name to its digest at the coordinator's request.
+//!
+//! The protocol calls this a survey. In its report, `ticket` identifies the request, `refused` is
+//! the error message, and `passing` marks the error as transient. A report with neither digest nor
+//! error means that the lookup still runs.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -30,7 +34,7 @@ pub(crate) async fn handle_digest_request(
     let mut lookup = blocking(move || {
         let image =
             ImageRef::parse(&name).map_err(|error| WorkerFailure::failure(error.to_string()))?;
-        let check_cancelled = |_: &str| {
+        let check_cancelled = |_progress_line: &str| {
             if cancel.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
 

@@ -6,9 +6,8 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use runyard_runtime::clock;
 use runyard_runtime::container::{ContainerEngine, IMAGE_SIZE_TIMEOUT};
-use runyard_support::error_chain;
+use runyard_support::{error_chain, wall_ms};
 use runyard_types::ImageRef;
 
 use crate::state_dir::replace_file;
@@ -44,7 +43,7 @@ impl ImageTracker {
     /// Records that a stage is using `image` now.
     pub(crate) fn record_use(&self, image: &ImageRef) {
         let mut last_used_ms = lock(&self.last_used_ms);
-        last_used_ms.insert(image.clone(), clock::utc_ms());
+        last_used_ms.insert(image.clone(), wall_ms());
         self.save(&last_used_ms);
     }
 

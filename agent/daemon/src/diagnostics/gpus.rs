@@ -20,9 +20,8 @@ const NAME: &str = "GPUs";
 const SELF_TEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Checks GPU health, and compares the GPUs that the agent offers with those that `nvidia-smi`
-/// lists. `beside_agent` means that the agent is another process, so this one does not know which
-/// GPUs are allocated.
-pub(super) fn check(devices: &DeviceManager, beside_agent: bool) -> HostCheck {
+/// lists. If `agent_is_other_process`, this process does not know which GPUs are allocated.
+pub(super) fn check(devices: &DeviceManager, agent_is_other_process: bool) -> HostCheck {
     let inventory = devices.inventory();
     let faulty: Vec<String> = inventory
         .iter()
@@ -38,7 +37,7 @@ pub(super) fn check(devices: &DeviceManager, beside_agent: bool) -> HostCheck {
         return HostCheck::fail(NAME, faulty.join("; "), remedy);
     }
 
-    let samples = if beside_agent { devices.samples() } else { Vec::new() };
+    let samples = if agent_is_other_process { devices.samples() } else { Vec::new() };
     let is_allocated = |device: &DeviceInfo| {
         matches!(device.health, HealthStatus::Busy(_))
             && samples

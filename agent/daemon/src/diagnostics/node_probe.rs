@@ -3,7 +3,7 @@
 //!
 //! The coordinator picks two agents; one listens on a port and the other connects. The port is open
 //! for seconds. A client without the probe's token gets no response, and no client gets more than
-//! [`BYTES_MAX`].
+//! [`BYTES_MAX`]. The protocol calls the probe a `WayCheck`.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -33,6 +33,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Runs one side of a probe and reports to the coordinator. The listener reports its port; the
 /// connecting side reports the result.
 pub(super) async fn handle_probe_request(channels: &AgentChannels, ticket: &str, check: &WayCheck) {
+    // Only the connecting side is given a port.
     if check.port != 0 {
         return send_report(channels, ticket, probe(check).await).await;
     }

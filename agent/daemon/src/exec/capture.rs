@@ -34,7 +34,8 @@ pub(crate) async fn capture_in_worker(
 /// Runs a trusted command with the agent's own privileges.
 pub(crate) async fn capture_on_host(mut command: Command) -> Result<CapturedOutput, String> {
     command.kill_on_drop(true);
-    capture(async { process::start(command, None, None) }).await
+    let (container_processes, terminal_size) = (None, None);
+    capture(async { process::start(command, container_processes, terminal_size) }).await
 }
 
 async fn capture(

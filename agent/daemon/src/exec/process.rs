@@ -59,13 +59,13 @@ pub(super) fn command(
     // through the engine.
     let engine =
         worker_container_engine(&ctx.paths, &ctx.containers, job).map_err(|fault| fault.reason)?;
-    let shim = worker.spec().map_err(|error| error_chain(&error))?;
+    let shim_spec = worker.spec().map_err(|error| error_chain(&error))?;
     let container_exec = ContainerExec {
         uid: &job.uid,
         agent: &ctx.registry.agent_id,
         fifo_dir: &exec_env_dir(&ctx.paths, job),
         user: if nix::unistd::geteuid().is_root() {
-            container::container_user(&shim.argv)
+            container::container_user(&shim_spec.argv)
         } else {
             None
         },

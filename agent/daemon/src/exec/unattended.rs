@@ -56,5 +56,6 @@ pub(super) async fn start_in_worker(
     let command = blocking(build).await;
     let (command, container_processes) =
         command.map_err(|error| WorkerFailure::from(error).reason)??;
-    process::start(command, container_processes, None)
+    let terminal_size = None;
+    process::start(command, container_processes, terminal_size)
 }

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use runyard_devices::{DeviceInfo, DeviceManager, HealthStatus};
-use runyard_runtime::clock;
+use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
 
-/// A job that held a device for at least the check interval divided by this can afford a self-test
-/// when it ends. A device that is withheld until it passes a self-test is retested at the same
-/// shorter interval.
+/// The check interval divided by this is a shorter interval with two uses. A worker that held a
+/// device for that long is followed by a self-test, and a device that is withheld until it passes a
+/// self-test is retested that often.
 const RECHECK_DIVISOR: u32 = 6;
 /// A device that has been free for the check interval divided by this is unlikely to be needed
 /// soon.
@@ -118,7 +118,7 @@ async fn check(devices: &Arc<DeviceManager>, uuid: &str) {
 }
 
 fn elapsed_since(then_ms: u64) -> Duration {
-    Duration::from_millis(clock::utc_ms().saturating_sub(then_ms))
+    Duration::from_millis(wall_ms().saturating_sub(then_ms))
 }
 
 #[cfg(test)]

@@ -54,6 +54,7 @@ fn report_device_faults(devices: &DeviceManager, registry: &WorkerRegistry, outb
         let Some((WorkloadImpact::Stopped, reason)) = devices.workload_impact(&key) else {
             continue;
         };
+        // `struck` is the report's field for the device fault.
         let has_changed = |report: &runyard_proto::agent::WorkerReport| report.struck != reason;
         if outbox.get(&key).as_ref().is_some_and(has_changed) {
             tracing::warn!(worker = %key, words = reason, "worker hit by device fault");

@@ -47,7 +47,8 @@ impl IdleDetector {
                 let Some(sample) = samples.iter().find(|sample| sample.uuid == info.uuid) else {
                     continue;
                 };
-                if is_idle(windows, sample, &rule, !report.idle.is_empty()) {
+                let was_idle = !report.idle.is_empty();
+                if is_idle(windows, sample, &rule, was_idle) {
                     idle.push(info.index);
                 }
             }

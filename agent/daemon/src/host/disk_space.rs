@@ -19,12 +19,14 @@ pub(crate) fn file_system_device(dir: &Path) -> Option<u64> {
 
 /// Returns the bytes in use on the file system that holds `dir`.
 pub(crate) fn used_bytes(dir: &Path) -> Option<u64> {
-    DiskUsage::measure(dir).map(|disk| disk.bytes.0.saturating_sub(disk.bytes.1))
+    let (total, available) = DiskUsage::measure(dir)?.bytes;
+    Some(total.saturating_sub(available))
 }
 
 /// Returns the free bytes on the file system that holds `dir`.
 pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
-    DiskUsage::measure(dir).map(|disk| disk.bytes.1)
+    let (_, available) = DiskUsage::measure(dir)?.bytes;
+    Some(available)
 }
 
 /// A file system's bytes and inodes, each as (total, available).
@@ -48,17 +50,21 @@ impl DiskUsage {
     /// so that the state does not flap with every file.
     fn required_free(&self, was_short: bool) -> (u64, u64) {
         let factor = if was_short { 2 } else { 1 };
+        let ((total_bytes, _), (total_inodes, _)) = (self.bytes, self.inodes);
         (
-            FREE_BYTES_MIN.min(self.bytes.0 / SMALL_DISK_DIVISOR) * factor,
-            FREE_INODES_MIN.min(self.inodes.0 / SMALL_DISK_DIVISOR) * factor,
+            FREE_BYTES_MIN.min(total_bytes / SMALL_DISK_DIVISOR) * factor,
+            FREE_INODES_MIN.min(total_inodes / SMALL_DISK_DIVISOR) * factor,
         )
     }
 
     /// Returns the bytes to free before a shortage ends: 1 if only inodes are lacking, `None` if
     /// nothing is.
     pub(crate) fn bytes_to_free(&self) -> Option<u64> {
-        self.shortage_message(true)?;
-        Some(self.required_free(true).0.saturating_sub(self.bytes.1).max(1))
+        let was_short = true;
+        self.shortage_message(was_short)?;
+        let (needed_bytes, _) = self.required_free(was_short);
+        let (_, available_bytes) = self.bytes;
+        Some(needed_bytes.saturating_sub(available_bytes).max(1))
     }
 
     pub(crate) fn shortage_message(&self, was_short: bool) -> Option<String> {

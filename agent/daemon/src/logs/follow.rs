@@ -1,5 +1,6 @@
-//! Ships a worker's log from its spool to the store. A segment is sealed at 8 MiB, after holding
-//! data for 30 s, or when the log ends.
+//! Ships a worker's log from its spool, where the shim writes it, to the blob store. A segment is
+//! sealed (uploaded and recorded by the coordinator) at 8 MiB, after holding data for 30 s, or when
+//! the log ends.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -152,11 +153,8 @@ impl LogShipper {
 
         // Count the spool segments after the sealed offset, plus an estimate of the rest of the
         // segment that contains it.
-        let later_bytes: u64 = segments
-            .iter()
-            .filter(|(start, _)| *start >= self.offset)
-            .map(|segment_range| segment_range.1)
-            .sum();
+        let later_bytes: u64 =
+            segments.iter().filter(|(start, _)| *start >= self.offset).map(|(_, len)| len).sum();
         let containing = segments.iter().rev().find(|(start, _)| *start < self.offset);
         later_bytes
             + containing.map_or(0, |(start, len)| (start + len).saturating_sub(self.offset) / 2)
@@ -177,7 +175,7 @@ impl LogShipper {
             let batch = match self.read(has_ended).await {
                 Ok(batch) => batch,
                 Err(fault) => {
-                    tracing::warn!(worker = %self.job.key, reason = fault.reason, "spool");
+                    tracing::warn!(worker = %self.job.key, reason = fault.reason, "failed to read log spool");
                     tokio::time::sleep(FALLBACK_POLL_INTERVAL).await;
                     return Ok(false);
                 }
@@ -311,6 +309,7 @@ fn read(
 pub(super) fn to_segment_record(record: runyard_runtime::spool::SpoolRecord) -> SegmentRecord {
     let (data, cut_bytes) = match record.body {
         RecordBody::Data(data) => (Bytes::from(data), 0),
+        // A gap in the log, such as output that was dropped because of the quota.
         RecordBody::Cut { len, .. } => (Bytes::new(), len),
         RecordBody::End => (Bytes::new(), 0),
     };

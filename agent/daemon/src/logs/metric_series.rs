@@ -1,5 +1,6 @@
 //! Ships a running worker's metrics: the latest values go into its report, and all lines into the
-//! store.
+//! store. The lines come from the stage's `$RUNYARD_METRICS` file and from the merged points, which
+//! the agent collects from TensorBoard and MLflow.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use runyard_proto::agent::{Channel, WorkerReport};
-use runyard_runtime::clock;
+use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
 
 use super::LogContext;
@@ -65,10 +66,10 @@ async fn ship(
         shipper.queue_merged(has_ended).await?;
         if has_ended {
             let is_empty = shipper.queue.end().offset == 0;
-            return if is_empty { Ok(()) } else { shipper.seal(true).await };
+            return if is_empty { Ok(()) } else { shipper.seal(has_ended).await };
         }
         if shipper.schedule.is_due(&ctx.early_seals, Instant::now()) {
-            shipper.seal(false).await?;
+            shipper.seal(has_ended).await?;
         }
     }
 }
@@ -83,7 +84,7 @@ struct MetricsShipper {
     gpus: GpuSampler,
     queue: SeriesQueue,
     schedule: SealSchedule,
-    /// The number of rungs in the last report.
+    /// The number of rungs (the steps at which a sweep compares its trials) in the last report.
     rungs_reported: usize,
 }
 
@@ -109,18 +110,19 @@ impl MetricsShipper {
 
         let previous_end = self.read_to;
         while self.read_to < size {
-            let root = self.job.folder(&self.ctx.paths).join("space");
+            let workspace_root = self.job.folder(&self.ctx.paths).join("space");
             let from = self.read_to;
-            let bytes = blocking(move || read_metrics_chunk(&root, from)).await;
+            let bytes = blocking(move || read_metrics_chunk(&workspace_root, from)).await;
             let Some(bytes) =
                 self.or_log(WorkerFailure::flatten(bytes)).filter(|bytes| !bytes.is_empty())
             else {
                 break;
             };
             self.metrics.push(&bytes);
-            self.queue.push_stage(from, &bytes, clock::utc_ms());
+            self.queue.push_stage(from, &bytes, wall_ms());
             self.read_to += bytes.len() as u64;
-            self.note_queued(true).await?;
+            let has_metrics = true;
+            self.note_queued(has_metrics).await?;
         }
         Ok(self.read_to > previous_end)
     }
@@ -152,7 +154,8 @@ impl MetricsShipper {
             rungs: self.metrics.rungs().cloned(),
             ..WorkerReport::default()
         };
-        self.merged.add_to(&mut latest, false);
+        let was_killed = false;
+        self.merged.add_to(&mut latest, was_killed);
 
         let rungs = latest.rungs.as_ref().map_or(0, |rungs| rungs.values.len());
         let end = (self.read_to + self.merged.metric_bytes).min(SERIES_BYTES_MAX);
@@ -177,7 +180,8 @@ impl MetricsShipper {
     async fn queue_merged(&mut self, has_ended: bool) -> Result<(), SegmentSealError> {
         let end = self.merged.bytes;
         if has_ended {
-            self.queue.finish_stage(self.queue.end().merged < end, clock::utc_ms());
+            let has_more_merged = self.queue.end().merged < end;
+            self.queue.finish_stage(has_more_merged, wall_ms());
         }
 
         while self.queue.accepts_merged() && self.queue.end().merged < end {
@@ -189,8 +193,10 @@ impl MetricsShipper {
             });
             let lines = WorkerFailure::flatten(lines.await);
             let Some(lines) = self.or_log(lines) else { break };
-            self.queue.push_merged(lines, clock::utc_ms());
-            self.note_queued(from < self.merged.metric_bytes).await?;
+            self.queue.push_merged(lines, wall_ms());
+            // Only GPU samples lie beyond the last metric.
+            let has_metrics = from < self.merged.metric_bytes;
+            self.note_queued(has_metrics).await?;
         }
         Ok(())
     }
@@ -199,7 +205,10 @@ impl MetricsShipper {
     async fn note_queued(&mut self, has_metrics: bool) -> Result<(), SegmentSealError> {
         match self.queue.end().offset - self.queue.start() {
             0 => {}
-            bytes if bytes >= SEGMENT_BYTES as u64 => self.seal(false).await?,
+            bytes if bytes >= SEGMENT_BYTES as u64 => {
+                let is_last = false;
+                self.seal(is_last).await?;
+            }
             _ => self.schedule.record_queued(has_metrics, Instant::now()),
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Decides when the waiting lines of a metric series are sealed.
+//! Decides when the waiting lines of a metric series are sealed: uploaded as a segment, which the
+//! coordinator records.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};

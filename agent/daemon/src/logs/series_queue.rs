@@ -1,4 +1,6 @@
-//! Interleaves `$RUNYARD_METRICS` and the merged points into one series, at line boundaries.
+//! Interleaves the stage's `$RUNYARD_METRICS` file and the merged points (from TensorBoard, MLflow
+//! and GPU samples) into one series, at line boundaries. The series is sealed, that is uploaded and
+//! recorded by the coordinator, in segments.
 
 use std::path::Path;
 

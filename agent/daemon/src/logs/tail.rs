@@ -52,7 +52,9 @@ pub(crate) async fn tail(ctx: &Arc<TailContext>, request: TailRequest) {
         let mut client = AgentClient::new(ctx.client.channels.tails());
         // Run both to completion. The RPC ends once the feed has ended and all parts have arrived.
         // If the reader ends the RPC, it accepts no more parts, which ends the feed.
-        tokio::join!(client.tail(ReceiverStream::new(receiver)), feed(ctx, &request, sender)).0
+        let (response, ()) =
+            tokio::join!(client.tail(ReceiverStream::new(receiver)), feed(ctx, &request, sender));
+        response
     };
 
     // Retrying is safe: a ticket is valid for only one RPC.
@@ -227,39 +229,39 @@ fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<TailRead, WorkerF
 /// stage that writes line by line does not cost one message per line.
 fn merge_adjacent(records: impl Iterator<Item = SegmentRecord>) -> Vec<SegmentRecord> {
     let mut merged: Vec<SegmentRecord> = Vec::new();
-    let mut run: Vec<Bytes> = Vec::new();
-    let mut run_bytes = 0;
-    let flush_run = |merged: &mut Vec<SegmentRecord>, run: &mut Vec<Bytes>| {
+    let mut pending: Vec<Bytes> = Vec::new();
+    let mut pending_bytes = 0;
+    let flush_pending = |merged: &mut Vec<SegmentRecord>, pending: &mut Vec<Bytes>| {
         if let Some(last) = merged.last_mut()
-            && run.len() > 1
+            && pending.len() > 1
         {
-            last.data = run.concat().into();
+            last.data = pending.concat().into();
         }
-        run.clear();
+        pending.clear();
     };
 
     for record in records.filter(|record| record.end() > record.offset) {
-        let continues_run = merged.last().is_some_and(|last| {
+        let extends_last = merged.last().is_some_and(|last| {
             let has_no_cut = last.cut_bytes == 0 && record.cut_bytes == 0;
             let is_same_source = (last.at_ms, last.stderr) == (record.at_ms, record.stderr);
-            let end = last.offset + run_bytes as u64;
+            let end = last.offset + pending_bytes as u64;
             has_no_cut
                 && is_same_source
                 && end == record.offset
-                && run_bytes + record.data.len() <= READ_BYTES
+                && pending_bytes + record.data.len() <= READ_BYTES
         });
 
-        run_bytes = record.data.len() + if continues_run { run_bytes } else { 0 };
-        if !continues_run {
-            flush_run(&mut merged, &mut run);
-            run.push(record.data.clone());
+        pending_bytes = record.data.len() + if extends_last { pending_bytes } else { 0 };
+        if !extends_last {
+            flush_pending(&mut merged, &mut pending);
+            pending.push(record.data.clone());
             merged.push(record);
         } else {
-            run.push(record.data);
+            pending.push(record.data);
         }
     }
 
-    flush_run(&mut merged, &mut run);
+    flush_pending(&mut merged, &mut pending);
     merged
 }
 

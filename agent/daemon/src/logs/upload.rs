@@ -1,4 +1,5 @@
-//! Uploads a log segment to the store and has the coordinator seal it.
+//! Uploads a log segment to the store and has the coordinator seal it: record it as the next part
+//! of the worker's log or metric series.
 
 use std::time::Duration;
 
@@ -93,7 +94,7 @@ pub(super) async fn upload_and_seal_segment(
     const UPLOADS_MAX: u32 = 5;
     for _ in 1..UPLOADS_MAX {
         match upload_and_seal_once(ctx, key, channel, segment, is_last).await {
-            // The offset was right, so the segment may have been collected before it was sealed.
+            // The offset was right, so the segment may have been garbage-collected before the seal.
             Err(SegmentSealError::OffsetMismatch)
                 if sealed_to(ctx, key, channel).await? == segment.from => {}
             sealed => return sealed,

@@ -46,6 +46,7 @@ pub(super) fn find_event_files(
 
 fn search(workspace: &RootDir, limits: SearchLimits, files: &mut Vec<FoundEventFile>) -> bool {
     let roots = ROOTS.iter().filter_map(|root| RelPath::parse(root).ok());
+    // Each directory comes with whether a directory above it has an event file.
     let mut queue: Vec<_> = roots.map(|root| (root, false)).collect();
     let mut entries = 0;
     let mut device = None;

@@ -66,6 +66,7 @@ impl DuplicateFilter {
         if is_sequential {
             return PointVerdict::Keep;
         }
+        // The directory ID is 0 for a writer that is not an event file.
         match (old.writer.directory, new.writer.directory) {
             (first @ 1.., second @ 1..) if first != second => PointVerdict::SharedTag,
             _ => PointVerdict::Duplicate,

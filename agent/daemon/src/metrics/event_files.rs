@@ -7,8 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{FileError, RootDir};
-use runyard_runtime::clock;
-use runyard_support::error_chain;
+use runyard_support::{error_chain, wall_ms};
 use serde::{Deserialize, Serialize};
 
 use super::discovery::{FoundEventFile, SearchLimits, find_event_files, unix_ms};
@@ -54,7 +53,8 @@ pub(super) fn discover(
         let path = path.as_str().to_owned();
         // Inode numbers are reused, so a moved file must also have kept its name.
         let is_same = |file: &EventFile| {
-            file.path == path || file.inode == inode && split(&file.path).1 == split(&path).1
+            let ((_, known_name), (_, name)) = (split(&file.path), split(&path));
+            file.path == path || file.inode == inode && known_name == name
         };
         match files.iter().position(is_same) {
             Some(index) => files[index].path = path,
@@ -143,7 +143,7 @@ impl EventFile {
     fn add_event(&mut self, payload: Bytes, read: &mut EventFileRead<'_>) -> Option<()> {
         let event = Event::decode(payload).ok()?;
         let has_time = event.wall_time >= CLOCK_SECONDS_MIN;
-        let at_ms = if has_time { (event.wall_time * 1e3) as u64 } else { clock::utc_ms() };
+        let at_ms = if has_time { (event.wall_time * 1e3) as u64 } else { wall_ms() };
         // TensorFlow rounds the time of a file's first event down to a second.
         let rounding_ms = if event.wall_time.fract() == 0.0 { 1_000 } else { 1 };
         let is_old = has_time && at_ms.saturating_add(rounding_ms) <= read.started_ms;
@@ -155,7 +155,7 @@ impl EventFile {
             return Some(());
         }
 
-        let directory = split(&self.first_path).0;
+        let (directory, _) = split(&self.first_path);
         let writer = PointWriter {
             id: crc32c::crc32c(self.first_path.as_bytes()),
             directory: crc32c::crc32c(directory.as_bytes()),

@@ -1,5 +1,5 @@
-//! The last values and rung values of merged points, and how they combine with those of
-//! `$RUNYARD_METRICS`.
+//! The last values and rung values of the points merged from TensorBoard and MLflow, and how they
+//! combine with those of `$RUNYARD_METRICS`. A rung is a step at which a sweep compares its trials.
 
 use std::collections::BTreeMap;
 

@@ -42,6 +42,7 @@ const POLL_TIME_MAX: Duration = Duration::from_millis(500);
 struct MergeProgress {
     /// The length of the file of merged points. Anything after it is overwritten.
     bytes: u64,
+    /// The end of that file's last line that is not a GPU sample.
     metric_bytes: u64,
     inbox_offset: u64,
     event_files: Vec<EventFile>,
@@ -67,7 +68,11 @@ pub(crate) struct MetricMerger {
 /// Returns whether the worker with directory `folder` certainly logged no point.
 pub(super) fn has_no_sources(folder: &Path, entries_max: usize) -> bool {
     let limits = SearchLimits { since_ms: 0, entries_max, files_max: 0 };
-    let has_no_events = |workspace: RootDir| find_event_files(&workspace, limits).1;
+    // With a limit of 0 files, the search completes only if it finds none.
+    let has_no_events = |workspace: RootDir| {
+        let (_, is_complete) = find_event_files(&workspace, limits);
+        is_complete
+    };
     matches!(folder.join(INBOX_FILE).try_exists(), Ok(false))
         && RootDir::open(&folder.join(WORKSPACE_DIR)).is_ok_and(has_no_events)
 }
@@ -118,8 +123,9 @@ impl MetricMerger {
 
     /// Merges `gpu_lines` and what a running stage has logged since the last call.
     pub(super) fn poll(&mut self, gpu_lines: &[u8]) -> MergedSummary {
-        self.append(gpu_lines, false);
-        self.read_sources(false)
+        let (has_metrics, is_final) = (false, false);
+        self.append(gpu_lines, has_metrics);
+        self.read_sources(is_final)
     }
 
     pub(super) fn event_bytes_read(&self) -> u64 {
@@ -128,7 +134,8 @@ impl MetricMerger {
 
     /// Merges everything that an ended stage has logged.
     pub(super) fn finish(&mut self) -> MergedSummary {
-        self.read_sources(true)
+        let is_final = true;
+        self.read_sources(is_final)
     }
 
     fn read_sources(&mut self, is_final: bool) -> MergedSummary {
@@ -171,6 +178,7 @@ impl MetricMerger {
         }
         self.merge(&mut points, &mut lines);
 
+        let has_metrics = true;
         for index in 0..self.progress.event_files.len() {
             let Some(workspace) = workspace else { break };
             let MergeProgress { event_files, notes, .. } = &mut self.progress;
@@ -180,11 +188,11 @@ impl MetricMerger {
             has_more |= event_files[index].read(&mut read);
             self.merge(&mut points, &mut lines);
             if lines.len() >= APPEND_BYTES {
-                self.append(&std::mem::take(&mut lines), true);
+                self.append(&std::mem::take(&mut lines), has_metrics);
             }
         }
 
-        self.append(&lines, true);
+        self.append(&lines, has_metrics);
         has_more
     }
 
@@ -225,13 +233,13 @@ impl MetricMerger {
             return;
         }
 
-        let previous_lengths = (self.progress.bytes, self.progress.metric_bytes);
+        let (old_bytes, old_metric_bytes) = (self.progress.bytes, self.progress.metric_bytes);
         self.progress.bytes += lines.len() as u64;
         if has_metrics {
             self.progress.metric_bytes = self.progress.bytes;
         }
-        if let Err(error) = self.write(lines, previous_lengths.0) {
-            (self.progress.bytes, self.progress.metric_bytes) = previous_lengths;
+        if let Err(error) = self.write(lines, old_bytes) {
+            (self.progress.bytes, self.progress.metric_bytes) = (old_bytes, old_metric_bytes);
             self.is_unwritable = true;
             self.progress.notes.add(MergeFault::Unwritable, || {
                 format!("the task's TensorBoard, MLflow and GPU curves end early: {error}")

@@ -13,6 +13,7 @@ pub(super) enum MergeFault {
     TooManyFiles,
     TooManyNames,
     InvalidName,
+    /// Event files in several directories have different values for the same tag and step.
     SharedTag,
     Unwritable,
 }

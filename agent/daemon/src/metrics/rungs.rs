@@ -1,4 +1,5 @@
-//! Picks a trial's values at the rungs of its sweep's stopping rule from its metrics.
+//! Picks a trial's values at the rungs from its metrics. A rung is a step at which a sweep compares
+//! its trials, to stop the worse ones early.
 
 use runyard_evaluation::metrics::Line;
 use runyard_proto::agent::{RungRule, RungValues};

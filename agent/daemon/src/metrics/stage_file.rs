@@ -41,7 +41,8 @@ struct LatestMetrics {
 }
 
 impl MetricsTracker {
-    /// Creates a tracker that also notes the values at the rungs of `rule`.
+    /// Creates a tracker that also records the values at the rungs of `rule`: the steps at which a
+    /// sweep compares its trials.
     pub(crate) fn new(rule: Option<&RungRule>) -> Self {
         let latest =
             LatestMetrics { rungs: rule.map(RungTracker::new), ..LatestMetrics::default() };

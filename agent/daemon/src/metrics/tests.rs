@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 use fs_err as fs;
 use runyard_evaluation::metrics::{Lines, NAMES_MAX};
 use runyard_proto::agent::{RungRule, WorkerReport};
-use runyard_runtime::clock;
 use runyard_runtime::workspace::Workspace;
+use runyard_support::wall_ms;
 
 use super::fixtures::scalar_record;
 use super::merger::{MetricMerger, has_no_sources};
@@ -26,7 +26,7 @@ impl TestWorker {
     fn new() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         Workspace::create(&folder.path().join("space")).expect("a workspace");
-        Self { folder, started_ms: clock::utc_ms() - 60_000 }
+        Self { folder, started_ms: wall_ms() - 60_000 }
     }
 
     fn path(&self, path: &str) -> PathBuf {

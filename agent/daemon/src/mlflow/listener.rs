@@ -33,6 +33,7 @@ const BIND_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Serialize, Deserialize)]
 struct SavedEndpoint {
     port: u16,
+    /// The key from which the secret in each worker's endpoint address is derived.
     key: [u8; 32],
 }
 

@@ -123,7 +123,8 @@ async fn open(
     initial.extend(body_messages(prefix));
     let rest = rest.unwrap_or_else(|| {
         initial.push(message(RequestPart::End(TrackRequestEnd {})));
-        mpsc::channel(1).1
+        let (_, closed_receiver) = mpsc::channel(1);
+        closed_receiver
     });
     let messages = stream::iter(initial).chain(ReceiverStream::new(rest));
 

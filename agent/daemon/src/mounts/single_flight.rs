@@ -74,7 +74,7 @@ impl ScanTicket {
 
 impl ScanQueues {
     /// Joins the queue for `mount`. A caller that also gets a [`ScanResultSender`] must run the
-    /// scan and then call [`next`](Self::next). Returns `None` if too many mounts are being
+    /// scan and then call [`Self::start_next_scan`]. Returns `None` if too many mounts are being
     /// scanned.
     pub(super) fn join(
         &self,

@@ -1,7 +1,7 @@
-//! Selects the stage's secrets and variables that its environment's build gets.
+//! Selects the stage's secrets and variables that are passed to the build of its Python environment.
 //!
-//! A build gets only those that it uses. Packages can run code while they are installed, and a
-//! secret for something else, such as `HF_TOKEN`, must not cost the stage an environment of its own.
+//! A build gets only those that it uses, because packages can run code while they are installed.
+//! And an unrelated secret, such as `HF_TOKEN`, must not keep stages from sharing an environment.
 
 use std::collections::BTreeMap;
 

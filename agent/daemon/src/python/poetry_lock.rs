@@ -115,7 +115,8 @@ fn recorded_marker(package: &Table, project: &Table) -> Option<String> {
         let markers = package.get("markers");
         let marker =
             markers.and_then(|value| value.as_str().or_else(|| value.get(group)?.as_str()));
-        with_extra(marker.unwrap_or_default(), None)
+        let selected_extra = None;
+        with_extra(marker.unwrap_or_default(), selected_extra)
     };
     any_of(groups.filter_map(marker_of_group).collect())
 }

@@ -186,7 +186,7 @@ impl<'a> RequirementsReader<'a> {
         target.push('\n');
     }
 
-    /// Adds a project from the snapshot: its dependencies, and its package directory to `sources`.
+    /// Adds a project from the snapshot: its dependencies and its package directory.
     fn add_project(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
         if self.is_new(RequirementsKind::Requirements, format!("{folder}/{extras:?}"))? {
             self.add_dependencies(folder, extras)?;

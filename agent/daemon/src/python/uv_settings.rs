@@ -24,7 +24,7 @@ pub(super) struct UvSettings {
 
 /// Where a dependency of a project comes from.
 pub(super) enum DependencySource {
-    /// This requirement says it all, for pip as well as for uv.
+    /// This requirement line names the source itself, in a form that both pip and uv accept.
     Requirement(String),
     /// A project in this directory of the snapshot.
     Local(String),
@@ -97,7 +97,7 @@ impl UvSettings {
 
     /// Returns the declared index at `url`, or an unnamed one.
     pub(super) fn index_at(&self, url: &str) -> PackageIndex {
-        // A lock file has no logins.
+        // A lock file omits the credentials in a URL.
         fn host_and_path(url: &str) -> &str {
             let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
             rest.rsplit('@').next().unwrap_or(rest).trim_end_matches('/')

@@ -83,14 +83,14 @@ impl HostServices {
             tracing::info!(missing = isolation.missing.join("; "), "isolation");
         }
 
-        let (shims, spaces) = (paths.shim_dirs(), paths.worker_dirs());
+        let (shim_dirs, worker_dirs) = (paths.shim_dirs(), paths.worker_dirs());
         Ok(Self {
             processes: ProcessHost {
                 launcher,
-                shim_pool: WorkerDirPool::open(&shims)
-                    .map_err(AgentError::io("read directory", &shims))?,
-                workspace_pool: WorkspacePool::open(&spaces, users.has_accounts())
-                    .map_err(AgentError::io("read directory", &spaces))?,
+                shim_pool: WorkerDirPool::open(&shim_dirs)
+                    .map_err(AgentError::io("read directory", &shim_dirs))?,
+                workspace_pool: WorkspacePool::open(&worker_dirs, users.has_accounts())
+                    .map_err(AgentError::io("read directory", &worker_dirs))?,
                 isolation,
             },
             file_cache: BlobCache::open(&paths.cached_files(), config.cache_bytes)?,

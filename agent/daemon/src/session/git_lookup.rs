@@ -1,4 +1,8 @@
 //! Resolves a git requirement to its commit at the coordinator's request.
+//!
+//! The protocol calls this a survey. In its report, `ticket` identifies the request, `refused` is
+//! the error message, and `passing` marks the error as transient. A report with neither commit nor
+//! error means that the lookup still runs.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,13 +23,15 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between progress reports to the coordinator while the server has not responded.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Runs the lookup as `user`, who is given with a home directory, and reports the result.
+/// Runs the lookup and reports the result. `user` is the stage user and its home directory; `None`
+/// means the agent's own user.
 pub(super) async fn handle(
     channels: &AgentChannels,
     ticket: String,
     lookup: GitLookup,
     user: Option<(Account, PathBuf)>,
 ) {
+    // The requirement has the form `URL@REF`.
     let (url, name) = split_key(&lookup.requirement);
     let pair = |secret: Secret| (secret.name, String::from_utf8_lossy(&secret.value).into_owned());
     let query = GitRefQuery {
@@ -33,6 +39,7 @@ pub(super) async fn handle(
         name: name.to_owned(),
         secrets: lookup.secrets.into_iter().map(pair).collect(),
         user,
+        // The requirement may come from a fork's pull request.
         is_trusted: !lookup.fork,
         timeout: TIMEOUT,
     };

@@ -16,6 +16,7 @@ use runyard_agent_core::CoreInput;
 use runyard_proto::agent::HeartbeatRequest;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_runtime::clock;
+use runyard_support::wall_ms;
 use runyard_transport::retry;
 use runyard_types::NodeName;
 use tokio::runtime::Handle;
@@ -137,12 +138,12 @@ async fn send(
         clock_ahead_ms: *ahead_ms,
     };
     let mut client = AgentClient::new(config.channel);
-    let sent_ms = clock::utc_ms();
+    let sent_ms = wall_ms();
     let response =
         client.heartbeat(retry::request(request, config.interval.max(RPC_TIMEOUT_MIN))).await;
 
     if let Ok(response) = &response {
-        *ahead_ms = estimate_skew(*ahead_ms, sent_ms, response.get_ref().now_ms, clock::utc_ms());
+        *ahead_ms = estimate_skew(*ahead_ms, sent_ms, response.get_ref().now_ms, wall_ms());
     }
     match response {
         Ok(response) if !response.get_ref().known => {

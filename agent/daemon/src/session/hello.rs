@@ -1,4 +1,4 @@
-//! Builds the inventory of resources that this node offers in its hello.
+//! Builds the inventory of resources that this node offers in the hello that opens a session.
 
 use std::net::{ToSocketAddrs, UdpSocket};
 
@@ -23,7 +23,8 @@ impl StaticInventory {
     pub(crate) fn detect(config: &AgentConfig) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
         let system = format!("{}-{}", std::env::consts::OS, std::env::consts::ARCH);
-        let platform = match find_python(None) {
+        let any_version = None;
+        let platform = match find_python(any_version) {
             Ok(python) => {
                 let minor: Vec<&str> = python.version.split('.').take(2).collect();
                 format!("{system}-cpython-{}", minor.join("."))

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use runyard_proto::agent::RenewRequest;
 use runyard_proto::agent::agent_client::AgentClient;
-use runyard_runtime::clock;
-use runyard_support::error_chain;
+use runyard_support::{error_chain, wall_ms};
 use runyard_transport::identity::IdentityError;
 use runyard_transport::retry::{self, Backoff};
 use runyard_transport::task::blocking;
@@ -31,8 +30,8 @@ const DELAY_AFTER_SUCCESS: Duration = Duration::from_secs(60);
 /// Number of attempts for a renewal that the cluster requested. If all fail, the periodic renewal
 /// still happens.
 const ON_DEMAND_ATTEMPTS: u32 = 3;
-/// Renewals are jittered over `1 / SPREAD` of the certificate's lifetime, so that nodes that joined
-/// together do not renew at once.
+/// Renewals are jittered over `1 / JITTER_DIVISOR` of the certificate's lifetime, so that nodes that
+/// joined together do not renew at once.
 const JITTER_DIVISOR: u64 = 60;
 
 /// The reason why a renewal failed.
@@ -229,13 +228,13 @@ fn due_ms(validity: CertValidity, jitter: u32) -> u64 {
 }
 
 fn hours_left(validity: CertValidity) -> u64 {
-    validity.not_after_ms.saturating_sub(clock::utc_ms()) / 3_600_000
+    validity.not_after_ms.saturating_sub(wall_ms()) / 3_600_000
 }
 
 /// Returns whether the certificate is not yet valid, which means that a clock is wrong or was wrong
 /// when it was issued.
 fn is_not_yet_valid(validity: CertValidity) -> bool {
-    clock::utc_ms() < validity.not_before_ms
+    wall_ms() < validity.not_before_ms
 }
 
 /// Waits until renewal is due: on schedule, or because the certificate is not yet valid and there
@@ -243,7 +242,7 @@ fn is_not_yet_valid(validity: CertValidity) -> bool {
 async fn wait_until_renewal_due(ctx: &RenewalContext, validity: CertValidity, jitter: u32) {
     let at_ms = due_ms(validity, jitter);
     loop {
-        let remaining = Duration::from_millis(at_ms.saturating_sub(clock::utc_ms()));
+        let remaining = Duration::from_millis(at_ms.saturating_sub(wall_ms()));
         if remaining.is_zero() || (is_not_yet_valid(validity) && !*ctx.client.connected.borrow()) {
             return;
         }

@@ -29,6 +29,7 @@ fn parse_route(route: &wire::Route) -> Result<Route, String> {
         revisions: revisions.collect::<Result<_, _>>()?,
         project: project.clone(),
         deployment,
+        // Revisions up to `latch` were rolled back; `serving` is the one to roll back to.
         latch: route.latch,
         serving: route.serving,
         drain_ms: route.drain_ms,
@@ -81,6 +82,7 @@ fn parse_revision(
         mirror_permille: message.mirror_permille,
         grpc: message.grpc,
         autoscaled: message.autoscaled,
+        // Whether the revision is past its start, and whether its rollout is still in progress.
         started: message.started,
         on_trial: message.on_trial,
         watch_epoch: message.watch_epoch,
@@ -105,6 +107,7 @@ pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionR
         rolled_back: report.rolled_back,
         reason: report.reason,
         failed: report.failed,
+        // The requests that failed before the rollback.
         affected: report.affected,
         concurrency: report.concurrency,
         rejected: report.rejected,

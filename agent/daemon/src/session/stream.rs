@@ -11,7 +11,7 @@ use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{FromAgent, Hello, ToAgent, from_agent, to_agent};
 use runyard_proto::{MESSAGE_BYTES_MAX, SESSION_PROTOCOL, v1};
 use runyard_runtime::clock;
-use runyard_support::error_chain;
+use runyard_support::{error_chain, wall_ms};
 use runyard_transport::retry::Backoff;
 use runyard_transport::{ClusterTarget, task};
 use tokio::runtime::Handle;
@@ -56,6 +56,7 @@ pub(crate) struct CoordinatorSession {
     pub(crate) pressure: watch::Receiver<NodePressure>,
     /// The status of the latest upgrade order.
     pub(crate) upgrade: watch::Receiver<Option<wire::UpgradeReport>>,
+    /// A random number that tells this agent process from others with the same identity.
     pub(crate) nonce: u64,
 }
 
@@ -96,7 +97,7 @@ impl CoordinatorSession {
         let channel = self.connect().await?;
 
         let (sender, receiver) = mpsc::channel(OUTGOING_MAX);
-        let hello = self.hello();
+        let hello = self.build_hello();
         let has_devices =
             hello.inventory.as_ref().is_some_and(|inventory| !inventory.devices.is_empty());
         let hello = FromAgent { message: Some(from_agent::Message::Hello(hello)) };
@@ -147,10 +148,10 @@ impl CoordinatorSession {
         connected.map_err(|error| Status::unavailable(error_chain(&error)))
     }
 
-    fn hello(&mut self) -> Hello {
+    fn build_hello(&mut self) -> Hello {
         let ctx = &self.ctx;
         // A power failure may lose the saved counter; the clock then keeps it increasing.
-        self.persisted.session_counter = (self.persisted.session_counter + 1).max(clock::utc_ms());
+        self.persisted.session_counter = (self.persisted.session_counter + 1).max(wall_ms());
         self.persisted.addresses = self.target.addresses();
         if let Err(error) = self.persisted.save(&ctx.paths) {
             tracing::warn!(%error, "failed to save session counter");
@@ -168,12 +169,15 @@ impl CoordinatorSession {
             workers: ctx.outbox.reports_for_hello(),
             version: ctx.config.version.clone(),
             protocol: SESSION_PROTOCOL,
+            // Supports workers that wait for a predecessor's resources.
             chains: true,
             health: Some(health(ctx, &mut self.pressure, &mut self.upgrade)),
+            // Supports mount fingerprints and exec sessions.
             surveys: true,
             enters: true,
             upgrades: ctx.config.upgrades.is_some(),
             authorities: self.target.trusted_pins().iter().map(ToString::to_string).collect(),
+            // Supports node-to-node probes.
             meets: true,
             cache_scopes: true,
             pipeline_version: 2,
@@ -187,7 +191,7 @@ impl CoordinatorSession {
     ) -> Result<(), Status> {
         while let Some(message) = incoming.message().await? {
             match message.message {
-                Some(to_agent::Message::Welcome(welcome)) => self.welcome(&welcome, channel),
+                Some(to_agent::Message::Welcome(welcome)) => self.on_welcome(&welcome, channel),
                 Some(to_agent::Message::Desired(set)) => self.apply_desired_set(set).await,
                 Some(to_agent::Message::Tail(request)) => self.handlers.tail(request),
                 Some(to_agent::Message::Check(request)) => self.handlers.check(request),
@@ -204,7 +208,7 @@ impl CoordinatorSession {
         Ok(())
     }
 
-    fn welcome(&self, welcome: &wire::Welcome, channel: &Channel) {
+    fn on_welcome(&self, welcome: &wire::Welcome, channel: &Channel) {
         tracing::info!(session = welcome.session, "session opened");
         self.target.add_addresses(&welcome.addresses);
         self.save_addresses();
@@ -230,7 +234,7 @@ impl CoordinatorSession {
     async fn apply_desired_set(&self, mut set: wire::DesiredSet) {
         let ctx = &self.ctx;
         let routes = std::mem::take(&mut set.routes);
-        let DecodedDesiredSet { set, specs, save_timeouts_ms: saves } = parse_desired_set(set);
+        let DecodedDesiredSet { set, specs, save_timeouts_ms } = parse_desired_set(set);
         // The core makes the same check in memory. Repeat it here so that the specs and routes of a
         // stale set are ignored too.
         if set.version < ctx.paths.load_desired_set_version() {
@@ -241,7 +245,7 @@ impl CoordinatorSession {
         for (key, spec) in specs {
             ctx.registry.upsert_worker(&key, spec);
         }
-        for (key, save_ms) in saves {
+        for (key, save_ms) in save_timeouts_ms {
             if let Some(job) = ctx.registry.get(&key) {
                 job.set_save_ms(save_ms);
             }
@@ -322,7 +326,8 @@ fn frees_unhealthy_device(report: &wire::Report, devices: &[DeviceInfo]) -> bool
     let has_faulty_device =
         devices.iter().any(|device| matches!(device.health, HealthStatus::Faulty(_)));
     report.workers.iter().any(|worker| {
-        !worker.struck.is_empty() || (has_faulty_device && worker.phase() == wire::Phase::Released)
+        let had_device_fault = !worker.struck.is_empty();
+        had_device_fault || (has_faulty_device && worker.phase() == wire::Phase::Released)
     })
 }
 

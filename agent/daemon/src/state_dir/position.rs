@@ -1,4 +1,5 @@
-//! Persists the highest desired-set version that the agent has applied.
+//! Persists the highest version of the desired set (the leader's list of this node's workers) that
+//! the agent has applied.
 //!
 //! The version changes with every desired set, up to hundreds of times per second, so it is written
 //! in place rather than through a temporary file. Writes alternate between two checksummed records

@@ -205,8 +205,9 @@ fn port_of(spec: &runyard_runtime::WorkerSpec) -> Option<u32> {
 }
 
 /// Returns whether a worker ended more than a day ago, in which case its log is no longer wanted.
-pub(crate) fn is_expired(paths: &AgentPaths, uid: &str) -> bool {
+pub(crate) fn is_expired(paths: &AgentPaths, unique_name: &str) -> bool {
     const RETENTION: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
-    let (folder, shim) = (paths.worker_dirs().join(uid), paths.shim_dirs().join(uid));
+    let (folder, shim) =
+        (paths.worker_dirs().join(unique_name), paths.shim_dirs().join(unique_name));
     directory::time_since_last_write(&folder, &shim).is_some_and(|age| age >= RETENTION)
 }

@@ -1,5 +1,5 @@
-//! Keeps a worker that has a cache scope, which runs code from a fork, out of the caches that other
-//! workers read.
+//! Keeps a worker that runs a fork's code out of the caches that other workers read. The
+//! coordinator marks such a worker with a cache scope.
 //!
 //! The worker gets a throwaway home and its run's own Python environment, and sees the shared
 //! caches read-only. A container needs none of this, because it mounts only its own workspace.
@@ -56,7 +56,8 @@ pub(super) fn build<T: Send>(
     }
 
     // The build writes to the environment cache, whose finished entries belong to root.
-    let mut paths = shared_paths(ctx, job, None);
+    let venv = None;
+    let mut paths = shared_paths(ctx, job, venv);
     paths.retain(|path| !ctx.stores.environments.folder().starts_with(path));
     let frameworks = FrameworkCaches::new(&ctx.paths);
     paths.extend(frameworks.folder().canonicalize().ok());

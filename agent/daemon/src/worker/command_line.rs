@@ -48,6 +48,7 @@ pub(super) fn command_line(
     save_marker: &Path,
 ) -> CommandLine {
     let spec_argv = || spec.argv.iter().map(OsString::from).collect::<Vec<_>>();
+    // For torchrun, `spec.argv` is a wrapper that the coordinator built, not the stage's command.
     let is_torchrun = ranks::is_torchrun(spec);
     let CommandLine { argv, script } = if !spec.argv.is_empty() && !is_torchrun {
         CommandLine { argv: spec_argv(), script: None }

@@ -97,7 +97,8 @@ pub(super) fn shim_spec(
     let spec = job.spec();
     let memory_bytes = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     let is_real = |uuid: &&String| !ctx.devices.is_simulated(uuid);
-    let cgroups = ctx.host.isolation.cgroups.plan(&job.uid, &limits, true);
+    let needs_kill_cgroup = true;
+    let cgroups = ctx.host.isolation.cgroups.plan(&job.uid, &limits, needs_kill_cgroup);
     let network =
         fixed_container_port(&spec).map_or(NetworkMode::Host, |port| NetworkMode::Private {
             port,
@@ -323,6 +324,7 @@ pub(super) async fn remove_with_retries(ctx: &Arc<WorkerContext>, job: &Arc<Work
 
         tracing::warn!(worker = %job.key, reason = fault.reason, "failed to remove container; retrying");
         if started_at.elapsed() >= RESULT_DELAY_MAX {
+            // `Wedged` lets the result be published while the worker still holds its resources.
             let text = format!("failed to remove the container: {}", fault.reason);
             ctx.outbox.update_now(&job.key, |report| report.wedged = text);
             ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;

@@ -21,8 +21,8 @@ pub(super) fn with_defaults(
 ) -> Vec<OsString> {
     let mut lines = Vec::new();
     // Moving the cache of an image that configures or ships one would hide its models.
-    for CacheDefault { name, default_patterns: shipped, variables } in caches {
-        lines.push(format!(r#"if [ -z "${name}" ] && ! exists {shipped}; then"#));
+    for CacheDefault { name, default_patterns, variables } in caches {
+        lines.push(format!(r#"if [ -z "${name}" ] && ! exists {default_patterns}; then"#));
         let unless_set = |(name, value): &(String, String)| {
             format!(r#"[ -n "${name}" ] || export {name}={}"#, shell_quote(value))
         };
@@ -30,7 +30,8 @@ pub(super) fn with_defaults(
         lines.push("fi".into());
     }
 
-    // NVIDIA's runtime can add every GPU to a container, whatever the agent asked for.
+    // NVIDIA's runtime can add every GPU to a container, whatever the agent asked for. Numbers
+    // replace the UUIDs in `CUDA_VISIBLE_DEVICES` only if no other GPU's device file is visible.
     if let Some(gpus) = gpus {
         let files = gpus.other_files.iter().map(|file| shell_quote(&file.to_string_lossy()));
         let files = files.collect::<Vec<_>>().join(" ");

@@ -74,6 +74,7 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
         }
 
         if started_at.elapsed() >= RESULT_DELAY_MAX {
+            // Lets the result be published while the worker still holds its devices.
             ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
         }
         if is_wedged {
@@ -83,9 +84,10 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
             }
         }
 
-        let uid = job.uid.clone();
-        // A failure is retried in the next iteration.
-        let _ = blocking(move || kill_marked(&uid)).await;
+        let unique_name = job.uid.clone();
+        // Kill the processes whose environment names this worker. A failure is retried in the next
+        // iteration.
+        let _ = blocking(move || kill_marked(&unique_name)).await;
         tokio::time::sleep(if is_wedged { WEDGED_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         refresh(&ctx.devices).await;
     }

@@ -63,7 +63,7 @@ fn current_usage(devices: &DeviceManager, job: &WorkerHandle) -> WorkerDeviceUsa
     match job.adopted() {
         // The worker ended while no agent was running, so later activity on its devices is not its
         // own.
-        Some(AdoptedWorker { was_running: false, device_usage: uses }) => uses,
+        Some(AdoptedWorker { was_running: false, device_usage }) => device_usage,
         _ => devices.worker_usage(&job.key),
     }
 }
@@ -88,7 +88,7 @@ pub(super) fn to_wire(
             .collect(),
         memory_peak_bytes: usage.memory_peak.map(|bytes| bytes.get()),
         energy_joules: usage.energy_joules,
-        slowed_ms: usage.throttled.map(|slowed| slowed.0),
+        slowed_ms: usage.throttled.map(|throttled| throttled.0),
         share_thousandths: job.spec().gpu_share.map(|share| share.thousandths),
     });
     messages.collect()

@@ -97,7 +97,7 @@ pub(super) fn save_over_share(folder: &Path, reason: &str) -> std::io::Result<()
     replace_file(&folder.join(OVER_SHARE_FILE), reason.as_bytes())
 }
 
-/// Loads the reason that [`save_over_share`] saved, if any.
+/// Loads the reason that [`save_over_share_reason`] saved, if any.
 pub(super) fn load_over_share(folder: &Path) -> Option<String> {
     fs::read_to_string(folder.join(OVER_SHARE_FILE)).ok()
 }
@@ -144,6 +144,7 @@ pub(crate) async fn clean_up_directories(
 fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     let shim = job.shim(&ctx.paths);
     let folder = job.folder(&ctx.paths);
+    // The worker's unique name, under its key in the log.
     let uid = &job.uid;
     // Reuse directories only if the kernel cleared the worker's PID namespace, so that no process
     // can still hold them open. An adopted worker's are never reused, since its shim may be of

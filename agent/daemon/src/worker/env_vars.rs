@@ -67,8 +67,8 @@ pub(super) fn variables(
         Some((name, home)) => user_environment(name, home),
         None => host_environment().to_vec(),
     };
-    // `libraries` has the operator's `HF_HOME` if it applies. Later entries replace earlier ones of
-    // the same name.
+    // The library variables have the operator's `HF_HOME` if it applies. Later entries replace
+    // earlier ones of the same name.
     host_env.retain(|(name, _)| name != "HF_HOME");
     host_env.extend(node.libraries.iter().map(|(name, value)| (name.into(), value.into())));
     if is_scoped(spec) {
@@ -173,7 +173,10 @@ fn prepend_python_path(
     }
 
     let index = env.iter().position(|(name, _)| name == PYTHONPATH);
-    let configured = index.map(|index| env.swap_remove(index).1).filter(|text| !text.is_empty());
+    let configured = index
+        .map(|index| env.swap_remove(index))
+        .map(|(_, value)| value)
+        .filter(|value| !value.is_empty());
     let paths = sources.iter().cloned().chain(configured.iter().flat_map(std::env::split_paths));
     let joined = std::env::join_paths(paths).map_err(|error| {
         WorkerFailure::error(format!("cannot add the agent's directory to PYTHONPATH: {error}"))

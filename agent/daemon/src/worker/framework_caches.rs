@@ -22,8 +22,8 @@ const DATA: &str = "data";
 /// The prefix of an entry that is being deleted. No project's name starts with a dot.
 const EVICTED: &str = ".evicted-";
 
-/// Returns whether a worker uses its project's cache. A fork's worker must not, and a version 1
-/// process keeps its caches in `$HOME`.
+/// Returns whether a worker uses its project's cache. A fork's worker, which has a cache scope, must
+/// not. A host process of a version 1 pipeline keeps its caches in `$HOME`.
 pub(super) fn uses_framework_cache(spec: &WorkerSpec) -> bool {
     spec.cache_scope.is_empty() && (spec.pipeline_version >= 2 || !spec.image.is_empty())
 }
@@ -118,7 +118,7 @@ impl FrameworkCaches {
         remove_all(&evicted).map(|()| true)
     }
 
-    /// Excludes opening an entry from deciding to remove one.
+    /// Takes the lock that keeps an entry from being opened while its removal is being decided.
     fn lock(&self) -> io::Result<Flock<File>> {
         Flock::lock(File::open(&self.dir)?, FlockArg::LockExclusive).map_err(|(_, e)| e.into())
     }

@@ -18,12 +18,13 @@ pub(super) struct GpuNumbers {
     pub(super) uuids: Vec<String>,
     /// The device files of all other GPUs.
     pub(super) other_files: Vec<PathBuf>,
-    /// The variables that apply if none of `other_files` can be opened.
+    /// The variables that apply if none of `other_gpu_files` can be opened.
     pub(super) variables: Vec<(OsString, OsString)>,
 }
 
-/// Numbers the GPUs of a version 2 worker. `all_files` are the device files of the host's GPUs,
-/// including any that the driver does not list. Returns `None` if the worker must use UUIDs.
+/// Numbers a worker's GPUs, from pipeline version 2 on. `all_files` are the device files of the
+/// host's GPUs, including any that the driver does not list. Returns `None` if the worker must use
+/// UUIDs.
 pub(super) fn gpu_numbers(
     spec: &WorkerSpec,
     inventory: &[DeviceInfo],

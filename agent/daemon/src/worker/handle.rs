@@ -30,6 +30,7 @@ const MLFLOW_REQUESTS_MAX: usize = 32;
 #[derive(Debug)]
 pub(crate) struct WorkerHandle {
     pub(crate) key: WorkerKey,
+    /// The worker's name on this host, which its directories, cgroups and container have.
     pub(crate) uid: String,
     /// Cancels the preparation.
     pub(crate) cancel: CancellationToken,
@@ -62,6 +63,7 @@ struct WorkerHandleState {
     status: Option<ExitStatus>,
     /// Whether the worker's output could still be lost in a power failure.
     durability: OutputDurability,
+    /// The offset up to which the log is in the blob store.
     sealed_to: u64,
     /// The part of the stop grace period that is allowed for saving a checkpoint and exiting.
     save_ms: u64,

@@ -63,6 +63,7 @@ impl PlannedInput {
     }
 }
 
+/// Returns the input's path in the working directory: its `at:`, or by default `inputs/NAME`.
 pub(super) fn destination_of(input: &Input) -> Result<RelPath, WorkerFailure> {
     let default = format!("inputs/{}", input.name);
     relative(input, if input.at.is_empty() { &default } else { &input.at })

@@ -40,6 +40,7 @@ pub(super) fn install(workspace: &Workspace) -> io::Result<()> {
 }
 
 /// Returns the command line that runs `rank_argv` once per device through the worker's launcher.
+/// `save_marker` is the file that appears when the stage is asked to save a checkpoint.
 pub(super) fn wrap(
     spec: &WorkerSpec,
     workspace: &Workspace,

@@ -1,4 +1,5 @@
-//! Forwards lease renewals to the shim of an exclusive worker.
+//! Forwards lease renewals to the shim of an exclusive worker: one that may run only while it holds
+//! a lease, so that two attempts never overlap.
 
 use std::sync::Arc;
 

@@ -68,7 +68,8 @@ pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> Librar
     let mut setup = LibrarySetup::default();
     let is_container = !spec.image.is_empty();
     let is_fork = !spec.cache_scope.is_empty();
-    // Such a process has always shared the agent's home, and with it the Hugging Face login.
+    // A version 1 host process of the agent's own user shares the agent's home, and with it the
+    // Hugging Face login.
     let shares_login =
         spec.pipeline_version < 2 && !is_container && !is_fork && host.stage_user.is_none();
 
@@ -116,13 +117,13 @@ pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> Librar
         setup.variables.extend(caches);
         return setup;
     }
-    for (name, _, shipped) in CACHES {
+    for (name, _, default_patterns) in CACHES {
         let is_for_library =
             |variable: &str| variable == name || (name == HF_HOME && variable.starts_with("HF_"));
         let variables: Vec<_> =
             caches.iter().filter(|(variable, _)| is_for_library(variable)).cloned().collect();
         if !variables.is_empty() {
-            setup.image_defaults.push(CacheDefault { name, default_patterns: shipped, variables });
+            setup.image_defaults.push(CacheDefault { name, default_patterns, variables });
         }
     }
     setup

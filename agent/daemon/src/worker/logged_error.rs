@@ -1,5 +1,5 @@
 //! Reports the error at the end of a distributed worker's log, from which the leader tells the rank
-//! that failed first from those that only lost it.
+//! that failed first from those that only lost their connection to it.
 
 mod parse;
 #[cfg(test)]
@@ -34,10 +34,10 @@ pub(super) fn is_distributed(spec: &WorkerSpec) -> bool {
 pub(super) async fn add_logged_error(
     paths: &AgentPaths,
     job: &WorkerHandle,
-    stopped: bool,
+    was_stop_requested: bool,
     report: &mut WorkerReport,
 ) {
-    // The kernel's verdict is better than anything in the log.
+    // An OOM kill explains the failure better than anything in the log.
     let exit = report.exit.as_ref().filter(|exit| !exit.oom && is_distributed(&job.spec()));
     let (Some(exit), Ok(Some(shim))) = (exit, job.shim(paths)) else { return };
 
@@ -55,7 +55,7 @@ pub(super) async fn add_logged_error(
     report.logged_error = logged.filter(|logged| !(has_crashed && logged.is_lost_peer));
 
     let is_lost_peer = matches!(report.logged_error, Some(LoggedError { is_lost_peer: true, .. }));
-    if is_lost_peer && !stopped && job.spec().nnodes > 1 {
+    if is_lost_peer && !was_stop_requested && job.spec().nnodes > 1 {
         job.skip_optional.run_until_cancelled(tokio::time::sleep(LOST_PEER_DELAY)).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Drives the [merge](crate::metrics) of a worker's metrics.
+//! Drives the [merge](crate::metrics) of a worker's TensorBoard scalars, MLflow points and GPU
+//! samples into one file.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ pub(crate) async fn merge_new_metrics(
     job: &Arc<WorkerHandle>,
     gpu_lines: Vec<u8>,
 ) -> Result<MergedSummary, WorkerFailure> {
-    merge(paths, job, gpu_lines, false).await
+    let is_final = false;
+    merge(paths, job, gpu_lines, is_final).await
 }
 
 /// Reads all sources of an ended worker to their end. Later calls return the same summary.
@@ -33,7 +35,8 @@ pub(crate) async fn merge_all_metrics(
     if has_nothing_to_merge(paths, job) {
         return Ok(MergedSummary::default());
     }
-    merge(paths, job, Vec::new(), true).await
+    let (gpu_lines, is_final) = (Vec::new(), true);
+    merge(paths, job, gpu_lines, is_final).await
 }
 
 async fn merge(
@@ -53,7 +56,7 @@ async fn merge(
 fn open(paths: &AgentPaths, job: &WorkerHandle) -> Result<MetricMerger, WorkerFailure> {
     let started = job.shim(paths).and_then(|shim| shim.map(|shim| shim.started_ms()).transpose());
     let started = started.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-    // Without a start, no event file is the stage's own.
+    // Event files older than the worker's start are ignored: all of them if it never started.
     let started_ms = started.flatten().unwrap_or(u64::MAX);
     MetricMerger::open(&job.folder(paths), started_ms, job.spec().rung_rule.as_ref())
         .map_err(|error| WorkerFailure::with_cause_chain(&error))

@@ -53,25 +53,26 @@ pub(super) struct MlflowSetup {
 }
 
 impl MlflowAccess {
-    /// Returns a test for whether a worker's uid has `secret`, or `None` if that is malformed.
+    /// Returns a predicate that tests whether `secret` belongs to the worker with a given unique
+    /// name. Returns `None` if `secret` is malformed.
     pub(crate) fn verifier(&self, secret: &str) -> Option<impl Fn(&str) -> bool + use<>> {
         let key = self.key;
         let presented = blake3::Hash::from_hex(secret.strip_prefix('~')?).ok()?;
         // Hashes are compared in constant time.
-        Some(move |uid: &str| blake3::keyed_hash(&key, uid.as_bytes()) == presented)
+        Some(move |worker_name: &str| blake3::keyed_hash(&key, worker_name.as_bytes()) == presented)
     }
 
     /// Returns a worker's secret. Its first character is rare, because the log holds back output
     /// that could be the start of a secret.
-    fn secret(&self, uid: &str) -> String {
-        format!("~{}", blake3::keyed_hash(&self.key, uid.as_bytes()).to_hex())
+    fn secret(&self, worker_name: &str) -> String {
+        format!("~{}", blake3::keyed_hash(&self.key, worker_name.as_bytes()).to_hex())
     }
 
-    /// Points the MLflow client of worker `uid` at the endpoint, unless `env` names a server or the
+    /// Points the worker's MLflow client at the endpoint, unless `env` names a server or the
     /// agent's own environment does (`operator_uri`).
     pub(super) fn configure(
         &self,
-        uid: &str,
+        worker_name: &str,
         spec: &WorkerSpec,
         operator_uri: Option<&str>,
         env: &mut Vec<(OsString, OsString)>,
@@ -93,7 +94,7 @@ impl MlflowAccess {
             None => {}
         }
 
-        let secret = self.secret(uid);
+        let secret = self.secret(worker_name);
         let uri = format!("http://127.0.0.1:{}/{secret}", self.port);
         setup.needs_container_script = !spec.image.is_empty();
         if setup.needs_container_script {

@@ -73,7 +73,8 @@ pub(super) fn built_in_failure(
     spec: &WorkerSpec,
     report: &mut WorkerReport,
 ) -> Option<WorkerFailure> {
-    if spec.preparation.is_empty() {
+    let is_built_in_stage = !spec.preparation.is_empty();
+    if !is_built_in_stage {
         return None;
     }
 

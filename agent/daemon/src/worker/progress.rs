@@ -78,7 +78,8 @@ impl StallTimer {
 /// Returns a value that changes whenever the worker makes progress.
 async fn fingerprint(paths: &AgentPaths, job: &Arc<WorkerHandle>) -> Option<u64> {
     // The task that normally merges metrics may be waiting for the store.
-    let _ = metric_merge::merge_new_metrics(paths, job, Vec::new()).await;
+    let gpu_lines = Vec::new();
+    let _ = metric_merge::merge_new_metrics(paths, job, gpu_lines).await;
 
     let (paths, job) = (paths.clone(), job.clone());
     let read = blocking(move || {

@@ -74,9 +74,11 @@ pub(super) fn mark_unsynced_output(job: &WorkerHandle, report: &WorkerReport) {
     }
 }
 
-/// Collects a worker's result and sends it to the reconciler.
+/// Collects a worker's result and sends it to the reconciler. `stopped` means that the cluster asked
+/// the worker to stop.
 pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, stopped: bool) {
-    // A cancelled worker is never resumed, so its final checkpoints are not saved.
+    // A worker that is stopped without time for a checkpoint was cancelled. It is never resumed, so
+    // its final checkpoints are not saved.
     let mut checkpoint_warning = None;
     if !stopped || job.save_ms() > 0 {
         let checkpoint_ctx = ctx.checkpoints(job);
@@ -125,6 +127,7 @@ pub(super) fn merge(current: &mut WorkerReport, result: WorkerReport) {
     current.detail = result.detail;
     current.used = result.used;
     current.logged_error = result.logged_error;
+    // `struck` describes a device fault, which may have been reported while the worker ran.
     if !result.struck.is_empty() {
         current.struck = result.struck;
     }

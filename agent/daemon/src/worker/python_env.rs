@@ -45,8 +45,8 @@ pub(super) async fn environment(
     .await?
 }
 
-/// Fails for a problem that need not break the stage. Version 1 of the pipeline file did not check
-/// for it, so there it returns a warning instead.
+/// Fails with `problem`, although the stage might run despite it. Under version 1 of the pipeline
+/// file, which has no such checks, returns a warning instead.
 fn refuse_or_warn(job: &WorkerHandle, problem: String) -> Result<String, WorkerFailure> {
     match job.spec().pipeline_version {
         0 | 1 => Ok(format!("warning: {problem}")),
@@ -62,10 +62,10 @@ async fn from_cache(
 ) -> Result<ResolvedPythonEnv, WorkerFailure> {
     let (agent, worker, python, code) = (ctx.clone(), job.clone(), python.clone(), work.clone());
     let (environments, mut required) = blocking(move || -> Result<_, WorkerFailure> {
-        let builder = agent.stage_user(&worker);
+        let build_user = agent.stage_user(&worker);
         let users = &agent.config.stage_users;
-        let builder = builder.map(|user| (user.clone(), agent.paths.home(user, users)));
-        let environments = agent.stores.environments.clone().with_build_user(builder);
+        let build_user = build_user.map(|user| (user.clone(), agent.paths.home(user, users)));
+        let environments = agent.stores.environments.clone().with_build_user(build_user);
         let environments = environments.with_scope(cache_scope::open(&agent, &worker)?);
         let mut required = read_requirements(&environments, &python, &code)?;
         apply_stage(&mut required.spec, &python, &worker.spec());

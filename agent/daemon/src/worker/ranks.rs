@@ -31,8 +31,8 @@ while [ "$i" -gt 0 ]; do
 done
 "#;
 
-/// A shell script around one rank. Both launchers end all ranks when one fails, so after a
-/// checkpoint request (the file `$1` exists) a rank's failure is held back until all have exited.
+/// A shell script around one rank. torchrun and [`PER_GPU`] end all ranks when one fails, so after
+/// a checkpoint request (the file `$1` exists) a rank's failure is held back until all have exited.
 /// The agent ends the wait with the checkpoint's grace period.
 const WAIT_FOR_SAVES: &str = r#"
 asked=$1
@@ -54,7 +54,8 @@ pub(super) fn process_count(spec: &WorkerSpec) -> u32 {
     u32::try_from(spec.devices.len()).unwrap_or(u32::MAX).max(1)
 }
 
-/// Returns whether `argv` is the wrapper that runs `command` through torchrun.
+/// Returns whether `spec.argv` is the coordinator's wrapper, `sh -c SCRIPT torchrun …`, which runs
+/// `spec.command` through torchrun.
 pub(super) fn is_torchrun(spec: &WorkerSpec) -> bool {
     !spec.command.is_empty() && spec.argv.get(3).is_some_and(|name| name == "torchrun")
 }

@@ -13,7 +13,8 @@ use super::WorkerHandle;
 use crate::fault::WorkerFailure;
 use crate::state_dir::{AgentPaths, replace_file};
 
-/// The record in the worker's directory. It holds the worker's UID, because directories are reused.
+/// The record in the worker's directory. It holds the worker's unique name, because directories are
+/// reused.
 const PASSED_FILE: &str = "ready";
 
 /// Returns whether anything but a directory is at `path` below `work`. Follows no symlink.
@@ -56,5 +57,5 @@ pub(crate) fn save_passed(paths: &AgentPaths, job: &WorkerHandle) -> std::io::Re
 pub(super) fn has_passed(paths: &AgentPaths, job: &WorkerHandle) -> bool {
     job.spec().ready_check.is_some()
         && std::fs::read_to_string(job.folder(paths).join(PASSED_FILE))
-            .is_ok_and(|uid| uid == job.uid)
+            .is_ok_and(|recorded| recorded == job.uid)
 }

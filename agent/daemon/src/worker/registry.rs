@@ -19,10 +19,11 @@ use crate::state_dir::AgentPaths;
 /// The workers on this node.
 #[derive(Debug)]
 pub(crate) struct WorkerRegistry {
-    /// Makes worker uids unique among the agents of a host; see [`crate::state_dir::PersistedAgentState`].
+    /// Makes worker names unique among the agents of a host; see
+    /// [`crate::state_dir::PersistedAgentState`].
     pub(crate) agent_id: String,
     pub(crate) watcher: WorkerWatcher,
-    /// The agent's stop token, and the parent of each worker's `cancel` token.
+    /// The agent's stop token, and the parent of each worker's `cancel_prepare` token.
     stop: CancellationToken,
     jobs: Mutex<BTreeMap<WorkerKey, Arc<WorkerHandle>>>,
     /// The UUIDs of the devices that each worker holds, whole or in part.
@@ -57,20 +58,25 @@ impl WorkerRegistry {
             return job.clone();
         }
 
-        let uid = uid(&self.agent_id, key);
-        let events = self.watcher.subscribe(&uid);
-        let job =
-            Arc::new(WorkerHandle::new(key.clone(), uid, desired, events, self.stop.child_token()));
+        let unique_name = uid(&self.agent_id, key);
+        let events = self.watcher.subscribe(&unique_name);
+        let job = Arc::new(WorkerHandle::new(
+            key.clone(),
+            unique_name,
+            desired,
+            events,
+            self.stop.child_token(),
+        ));
         jobs.insert(key.clone(), job.clone());
         job
     }
 
-    /// Returns whether a worker with this uid is registered.
-    pub(crate) fn contains_uid(&self, uid: &str) -> bool {
-        self.lock().values().any(|job| job.uid == uid)
+    /// Returns whether a worker with this unique name is registered.
+    pub(crate) fn contains_uid(&self, unique_name: &str) -> bool {
+        self.lock().values().any(|job| job.uid == unique_name)
     }
 
-    /// Returns the first worker whose uid satisfies `predicate`.
+    /// Returns the first worker whose unique name satisfies `predicate`.
     pub(crate) fn find_by_uid(
         &self,
         predicate: impl Fn(&str) -> bool,
@@ -124,7 +130,7 @@ impl WorkerRegistry {
             .collect()
     }
 
-    /// Returns the key and uid of each released worker.
+    /// Returns the key and unique name of each released worker.
     pub(crate) fn released(&self, outbox: &ReportOutbox) -> Vec<(WorkerKey, String)> {
         let released = wire::Phase::Released as i32;
         let jobs = self.lock();

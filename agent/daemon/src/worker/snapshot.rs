@@ -51,7 +51,11 @@ pub(super) fn select(
 
 /// Removes the entries that an input replaces. Returns a notice if the stage gets other content
 /// than the snapshot had.
-fn remove_replaced(snapshot: &mut Tree, input: &PlannedInput, version: u32) -> Option<String> {
+fn remove_replaced(
+    snapshot: &mut Tree,
+    input: &PlannedInput,
+    pipeline_version: u32,
+) -> Option<String> {
     let path = input.path.as_ref()?;
     let folder = input.folder.as_str();
     let full_path = |name: &RelPath| match folder {
@@ -64,7 +68,7 @@ fn remove_replaced(snapshot: &mut Tree, input: &PlannedInput, version: u32) -> O
     let mut dirs: HashSet<String> = ancestors(folder).map(str::to_owned).collect();
     let mut content: HashMap<String, &[ChunkRef]> = HashMap::new();
     // In version 1, a directory input is merged with the snapshot's other files there.
-    if version >= 2 || input.tree.is_none() {
+    if pipeline_version >= 2 || input.tree.is_none() {
         replaced.extend([path].into_iter().chain(&input.shared_folder).map(RelPath::to_string));
     }
     let overlaps = folder.is_empty() || snapshot.dirs.contains(&input.folder);
@@ -93,6 +97,7 @@ fn remove_replaced(snapshot: &mut Tree, input: &PlannedInput, version: u32) -> O
 }
 
 impl SnapshotChanges {
+    /// Removes the entries at the stage's fresh paths: where its outputs, results and checkpoints go.
     fn remove_fresh_paths(&mut self, tree: &mut Tree, spec: &WorkerSpec, inputs: &[PlannedInput]) {
         let mut paths = HashSet::new();
         let mut globs = Vec::new();
@@ -154,8 +159,10 @@ impl SnapshotChanges {
 
     /// Removes the files that only the environment build needed. Blocks.
     pub(super) fn remove_build_files(&self, work: &Path) -> Result<(), WorkerFailure> {
+        // The errors of the symlink check are dropped, so they need no input name.
+        let input_name = "";
         for file in &self.build_files {
-            if reject_symlink_in_path("", file, work).is_ok() {
+            if reject_symlink_in_path(input_name, file, work).is_ok() {
                 fs_err::remove_file(work.join(file.as_str()))
                     .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
             }
@@ -163,7 +170,7 @@ impl SnapshotChanges {
 
         for dir in self.build_dirs.iter().rev() {
             // A directory that holds an input or a checkpoint is not empty, and stays.
-            if reject_symlink_in_path("", dir, work).is_ok() {
+            if reject_symlink_in_path(input_name, dir, work).is_ok() {
                 let _ = std::fs::remove_dir(work.join(dir.as_str()));
             }
         }

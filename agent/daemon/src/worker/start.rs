@@ -11,6 +11,7 @@ use runyard_agent_core::CoreInput;
 use runyard_runtime::{
     Account, CgroupLimits, IsolationMode, LaunchError, SpoolLimits, UnixUser, WorkerSpec,
 };
+use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
 
 use super::command_line::{CommandLine, command_line, direct_argv};
@@ -41,7 +42,7 @@ pub(crate) async fn start(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let key = job.key.clone();
     let input = match started {
         Ok(()) => {
-            let now_ms = runyard_runtime::clock::utc_ms();
+            let now_ms = wall_ms();
             ctx.outbox.update_later(&key, |report| {
                 report.started_ms = now_ms;
                 report.detail.clear();
@@ -81,6 +82,7 @@ fn launch(
             .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     }
 
+    // Creates the throwaway home of a fork's worker.
     cache_scope::open(ctx, job)?;
     prepared.snapshot.notices.extend(ready_files::remove_stale(&ctx.paths, job)?);
     let spec = shim_spec(ctx, job, &prepared)?;
@@ -148,6 +150,7 @@ fn shim_spec(
     let gpus = if spec.devices.is_empty() {
         None
     } else {
+        // With no device excluded, these are the device files of all GPUs.
         gpu_numbers(&spec, &ctx.devices.inventory(), ctx.devices.files_of_others(&[]))
     };
     let node = NodeEnvContext {
@@ -177,7 +180,9 @@ fn shim_spec(
         &spec.inputs,
     );
     // A built-in stage disables core dumps itself.
-    let (argv, direct) = if !spec.secrets.is_empty() && spec.preparation.is_empty() {
+    let is_built_in_stage = !spec.preparation.is_empty();
+    // `direct` is the command without a shell around it, and empty if it needs one.
+    let (argv, direct) = if !spec.secrets.is_empty() && !is_built_in_stage {
         (secrets::disable_core_dumps(argv), Vec::new())
     } else if hub_cache::has_cache(&spec.inputs) {
         (argv, Vec::new())
@@ -236,11 +241,12 @@ fn command(paths: &AgentPaths, job: &WorkerHandle) -> Result<Vec<OsString>, Work
     let spec = job.spec();
     let folder = job.folder(paths);
     let host_error = |error: std::io::Error| WorkerFailure::with_cause_chain(&error);
+    // `preparation` is the definition of a built-in stage.
     if !spec.preparation.is_empty() {
         let definition = job.workspace(paths).script();
         fs_err::write(&definition, &spec.preparation).map_err(host_error)?;
-        // The shim is this same binary. The stage's user may have no access to its directory, and an
-        // upgrade may have replaced it. No wrapper may come in between, or this path would be its own.
+        // The shim is this same binary, whose real path the stage's user may be unable to reach, or
+        // an upgrade may have replaced. Inside a wrapper, `/proc/self/exe` would be the wrapper.
         return Ok(vec!["/proc/self/exe".into(), BUILT_IN_STAGE_VERB.into(), definition.into()]);
     }
 

@@ -19,15 +19,16 @@ pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths
     for engine in ContainerEngine::installed() {
         let (registry, paths) = (registry.clone(), paths.clone());
         let removed = blocking(move || {
-            let uids = engine
+            let worker_names = engine
                 .containers_of(&registry.agent_id)
                 .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-            for uid in uids
-                .into_iter()
-                .filter(|uid| !registry.contains_uid(uid) && !may_be_alive(&paths, uid))
-            {
-                tracing::info!(uid, "removing stray container");
-                engine.remove(&uid).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+            for worker_name in worker_names.into_iter().filter(|worker_name| {
+                !registry.contains_uid(worker_name) && !may_be_alive(&paths, worker_name)
+            }) {
+                tracing::info!(uid = worker_name, "removing stray container");
+                engine
+                    .remove(&worker_name)
+                    .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
             }
             Ok(())
         });
@@ -37,9 +38,9 @@ pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths
     }
 }
 
-/// Returns whether an unreleased worker with this uid exists, or its state cannot be read.
-fn may_be_alive(paths: &AgentPaths, uid: &str) -> bool {
-    let shim = open_shim_dir(&paths.shim_dirs().join(uid));
+/// Returns whether an unreleased worker with this name exists, or its state cannot be read.
+fn may_be_alive(paths: &AgentPaths, worker_name: &str) -> bool {
+    let shim = open_shim_dir(&paths.shim_dirs().join(worker_name));
     match shim.and_then(|shim| shim.map(|dir| dir.state()).transpose()) {
         Ok(None | Some(WorkerDirState::Released)) => false,
         Ok(Some(_)) | Err(_) => true,

@@ -59,7 +59,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
             Ok(Some((WorkerDirState::Finished, worker))) => {
                 let since = *finished_at.get_or_insert_with(Instant::now);
                 if since.elapsed() >= WEDGED_AFTER {
-                    report_wedged(ctx, job, probe.remains(&worker).await).await;
+                    report_wedged(ctx, job, probe.remaining_processes(&worker).await).await;
                 }
             }
             // The worker's state was unreadable at adoption, and it turns out never to have
@@ -71,7 +71,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                         break;
                     }
                     Err(error) => {
-                        tracing::warn!(worker = %job.key, error = error_chain(&error), "stays");
+                        tracing::warn!(worker = %job.key, error = error_chain(&error), "failed to remove directory of unstarted worker");
                     }
                 }
             }
@@ -82,7 +82,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                     && finished_at.get_or_insert_with(Instant::now).elapsed() >= WEDGED_AFTER
                 {
                     job.set_lost(worker_lost_reason(&worker));
-                    report_wedged(ctx, job, probe.remains(&worker).await).await;
+                    report_wedged(ctx, job, probe.remaining_processes(&worker).await).await;
                 }
             }
             // The worker may still be alive, so do not report its end.
@@ -136,7 +136,7 @@ async fn kill_orphaned_processes(
         let leftovers = loop {
             match tokio::time::timeout(WEDGED_AFTER, &mut cleanup).await {
                 Ok(joined) => break WorkerFailure::flatten(joined),
-                Err(_) => report_wedged(ctx, job, probe.remains(&worker).await).await,
+                Err(_) => report_wedged(ctx, job, probe.remaining_processes(&worker).await).await,
             }
         };
 
@@ -161,7 +161,7 @@ struct StuckProcessProbe(Option<BlockingTask<Vec<LeftoverProcess>>>);
 
 impl StuckProcessProbe {
     /// Returns the worker's remaining processes, or an empty list on timeout.
-    async fn remains(&mut self, worker: &WorkerDir) -> Vec<LeftoverProcess> {
+    async fn remaining_processes(&mut self, worker: &WorkerDir) -> Vec<LeftoverProcess> {
         let dir = worker.clone();
         self.run(INSPECT_TIMEOUT, move || dir.live_processes().unwrap_or_default()).await
     }

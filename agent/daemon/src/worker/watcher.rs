@@ -27,7 +27,7 @@ pub(crate) struct WorkerEvents {
 pub(crate) struct WorkerWatcher {
     watch: Mutex<WorkerDirWatcher>,
     fd: OwnedFd,
-    by_uid: Mutex<BTreeMap<String, Arc<WorkerEvents>>>,
+    by_name: Mutex<BTreeMap<String, Arc<WorkerEvents>>>,
     /// Whether the last attempt to add a watch failed; used to log only once.
     watch_failed: AtomicBool,
 }
@@ -39,18 +39,18 @@ impl WorkerWatcher {
         // Duplicate the inotify descriptor so that waiting on it needs no lock.
         let fd = watch.as_fd().try_clone_to_owned().map_err(watch_error())?;
         let watch_failed = AtomicBool::new(false);
-        Ok(Self { watch: Mutex::new(watch), fd, by_uid: Mutex::default(), watch_failed })
+        Ok(Self { watch: Mutex::new(watch), fd, by_name: Mutex::default(), watch_failed })
     }
 
     /// Returns the notifications for a worker, registering it if necessary.
-    pub(crate) fn subscribe(&self, uid: &str) -> Arc<WorkerEvents> {
-        let mut by_uid = self.by_uid.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn subscribe(&self, worker_name: &str) -> Arc<WorkerEvents> {
+        let mut by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
         let new = || WorkerEvents { output: watch::Sender::new(0), state: watch::Sender::new(0) };
-        by_uid.entry(uid.to_owned()).or_insert_with(|| Arc::new(new())).clone()
+        by_name.entry(worker_name.to_owned()).or_insert_with(|| Arc::new(new())).clone()
     }
 
-    pub(crate) fn forget(&self, uid: &str) {
-        self.by_uid.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
+    pub(crate) fn forget(&self, worker_name: &str) {
+        self.by_name.lock().unwrap_or_else(PoisonError::into_inner).remove(worker_name);
     }
 
     /// Starts watching a worker's directory. Returns `false` on failure, for example if the inotify
@@ -81,20 +81,20 @@ impl WorkerWatcher {
 
     fn dispatch(&self, notice: &WorkerNotification) {
         let notify = |counter: &watch::Sender<u64>| counter.send_modify(|n| *n = n.wrapping_add(1));
-        let by_uid = self.by_uid.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
 
         match notice {
-            WorkerNotification::Output(uid) => {
-                if let Some(events) = by_uid.get(uid) {
+            WorkerNotification::Output(worker_name) => {
+                if let Some(events) = by_name.get(worker_name) {
                     notify(&events.output);
                 }
             }
-            WorkerNotification::State(uid) => {
-                if let Some(events) = by_uid.get(uid) {
+            WorkerNotification::State(worker_name) => {
+                if let Some(events) = by_name.get(worker_name) {
                     notify(&events.state);
                 }
             }
-            WorkerNotification::All => by_uid.values().for_each(|events| {
+            WorkerNotification::All => by_name.values().for_each(|events| {
                 notify(&events.output);
                 notify(&events.state);
             }),

@@ -28,8 +28,8 @@ pub(super) struct CapturedSnapshot {
 }
 
 impl CapturedSnapshot {
-    /// Captures a snapshot from `root` into the worker's directory `worker_dir`. Returns `None` if training
-    /// state has changed since the scan. `previous` supplies the other files that have.
+    /// Captures a snapshot from `root` into `worker_dir`. Returns `None` if training state has
+    /// changed since the scan. Any other file that has changed keeps its version from `previous`.
     pub(super) fn new(
         root: &RootDir,
         snapshot: &FolderSnapshot,
@@ -39,6 +39,7 @@ impl CapturedSnapshot {
     ) -> io::Result<Option<Self>> {
         let io_error = |error: FileError| io::Error::other(error_chain(&error));
         let pinned = PinnedCheckpoint::empty(worker_dir)?;
+        // Scanning no paths gives an empty listing that is rooted in the capture directory.
         let listing = RootDir::open(pinned.path())
             .and_then(|dir| runyard_blobs::files::scan_paths(dir, &[], ScanLimits::default()))
             .map_err(io_error)?;
@@ -75,7 +76,8 @@ impl CapturedSnapshot {
 
         captured.manifest.normalize();
         fs::write(captured.pinned.path().join(MANIFEST), serde_json::to_vec(&captured.manifest)?)?;
-        captured.add_to_listing(MANIFEST, false)?;
+        let executable = false;
+        captured.add_to_listing(MANIFEST, executable)?;
         Ok(Some(captured))
     }
 

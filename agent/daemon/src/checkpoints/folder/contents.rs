@@ -1,4 +1,7 @@
-//! Selects the entries of a snapshot. No I/O.
+//! Selects the entries of a snapshot of a checkpoint directory. No I/O.
+//!
+//! A group is the files of one step directory, such as `checkpoint-500`, or under `""` all other
+//! files. A path's shape has `#` for its step numbers, so it is the same in successive saves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +16,9 @@ const LOG_BYTES_MAX: u64 = 256 << 20;
 /// A step directory that lost a file more recently than this may be in the middle of its removal.
 const REMOVAL_MS: u64 = 5_000;
 
-/// Returns the scanned directory, with the `frozen_groups` as they are in `saved`. `newest` and
-/// `saved_ms` are the path and time of the newest checkpoint.
+/// Returns the manifest of the scanned directory. The `frozen_groups`, in which a save is in
+/// progress, stay as in the previous snapshot `saved`. `removed` has the time at which this worker
+/// removed each entry. `newest` and `saved_ms` are the path and time of the newest checkpoint.
 pub(super) fn snapshot_contents<'a>(
     saved: &'a FolderManifest,
     removed: &BTreeMap<String, u64>,

@@ -11,6 +11,7 @@ const INTERVALS_MAX: usize = 5;
 /// One completed write of a file.
 #[derive(Debug, Clone)]
 pub(super) struct FileWrite {
+    /// The file's path with `#` for its step numbers, which is the same in successive saves.
     pub(super) shape: String,
     pub(super) size: u64,
     pub(super) at_ms: u64,
@@ -53,6 +54,7 @@ impl SaveCycle {
             return false;
         };
 
+        // The file was written again with no training state in between, so it is part of no save.
         if !self.current[index..].iter().any(|earlier| earlier.is_state) {
             self.current.remove(index);
             self.previous.retain(|(shape, _)| *shape != write.shape);

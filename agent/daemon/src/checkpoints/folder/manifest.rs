@@ -35,7 +35,8 @@ pub(super) struct SavedLink {
     pub(super) modified_ns: i64,
 }
 
-/// The files that one save writes, in order: the [shape](super::names::shape) and size of each.
+/// The files that one save writes, in order: the [shape](super::names::path_shape) and size of
+/// each.
 pub(super) type SavePattern = Vec<(String, u64)>;
 
 /// Describes a saved checkpoint directory. Paths are relative to it.
@@ -55,7 +56,7 @@ pub(super) struct FolderManifest {
 impl FolderManifest {
     /// Merges the parts of a gang as if its workers had shared a directory: the newest version of
     /// each entry wins, unless a worker removed it later. Also returns the index of the part that
-    /// supplies each file. The last part is the worker's own.
+    /// supplies each file. Each part comes with its root digest; the last is the worker's own.
     pub(super) fn merge(parts: &[(String, Self)]) -> (Self, BTreeMap<String, usize>) {
         let is_removed = |path: &str, modified_ns: i64| {
             let modified_ms = u64::try_from(modified_ns / 1_000_000).unwrap_or(0);
@@ -66,7 +67,7 @@ impl FolderManifest {
 
         // Order by root digest, so that all workers break ties in the same way.
         let mut order: Vec<_> = parts.iter().enumerate().collect();
-        order.sort_by(|(_, a), (_, b)| a.0.cmp(&b.0));
+        order.sort_by_key(|&(_, (root_digest, _))| root_digest);
         let mut merged = Self::default();
         let mut sources = BTreeMap::new();
         for (index, (_, part)) in order {
@@ -87,6 +88,7 @@ impl FolderManifest {
                     merged.links.insert(path.clone(), link.clone());
                 }
             }
+            // Directories have no recorded time, so any removal counts as later.
             merged.dirs.extend(part.dirs.iter().filter(|dir| !is_removed(dir, 0)).cloned());
         }
 

@@ -15,8 +15,9 @@ pub(super) enum FileRole {
 
 const WEIGHT_EXTENSIONS: &str = "pt pth ckpt safetensors bin pkl pickle npz npy h5 hdf5 keras msgpack distcp \
                        joblib tar pdparams pdopt onnx gguf nemo zip";
-const NOTE_EXTENSIONS: &str = "yaml yml toml md html png jpg jpeg gif svg pdf mp4 wav py sh jinja";
-const NOTE_WORDS: &str =
+const AUXILIARY_EXTENSIONS: &str =
+    "yaml yml toml md html png jpg jpeg gif svg pdf mp4 wav py sh jinja";
+const AUXILIARY_WORDS: &str =
     "config args hparams metrics results history tokenizer tokens vocab merges";
 const LOG_DIRS: &str = "runs logs wandb mlruns tensorboard lightning_logs";
 const STEP_WORDS: &str = "checkpoint ckpt step steps epoch iter iteration update snapshot save";
@@ -76,7 +77,10 @@ pub(super) fn role(path: &str, is_renamed: bool) -> FileRole {
         FileRole::Weights
     } else if is_log && !is_renamed {
         FileRole::Log
-    } else if is_in(NOTE_EXTENSIONS, extension) || has_word(&name, NOTE_WORDS) || is_in_logs {
+    } else if is_in(AUXILIARY_EXTENSIONS, extension)
+        || has_word(&name, AUXILIARY_WORDS)
+        || is_in_logs
+    {
         FileRole::Note
     } else {
         FileRole::Data

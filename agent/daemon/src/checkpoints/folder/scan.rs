@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::inotify::Inotify;
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{FileError, RootDir, resolve_link};
-use runyard_runtime::clock::utc_ms;
-use runyard_support::error_chain;
+use runyard_support::{error_chain, wall_ms};
 
 use super::integrity::{self, FileIntegrity};
 use super::manifest::{FileVersion, SavedLink};
@@ -45,7 +44,8 @@ pub(super) struct ScannedEntry {
     pub(super) integrity: FileIntegrity,
     /// Whether the file or a directory above it was renamed after the file was written.
     pub(super) is_renamed: bool,
-    /// Whether a directory above the file was, which also vouches for the files beside it.
+    /// Whether a directory above the file was renamed after the file was written, which shows that
+    /// the files beside it are complete too.
     pub(super) is_dir_renamed: bool,
     /// When a scan first found this version closed, in Unix ms.
     pub(super) closed_ms: Option<u64>,
@@ -70,7 +70,7 @@ impl ScannedEntry {
 #[derive(Debug)]
 pub(super) struct FolderScanner {
     /// The stage's working directory, below which no symlink is followed.
-    work: PathBuf,
+    work_dir: PathBuf,
     path: RelPath,
     /// Reports renames into the directory, which timestamps miss within one clock tick.
     renames: Option<Inotify>,
@@ -80,9 +80,9 @@ pub(super) struct FolderScanner {
 }
 
 impl FolderScanner {
-    pub(super) fn new(work: &Path, path: RelPath) -> Self {
+    pub(super) fn new(work_dir: &Path, path: RelPath) -> Self {
         let mut scanner = Self {
-            work: work.to_owned(),
+            work_dir: work_dir.to_owned(),
             path,
             renames: None,
             renamed_ms: BTreeMap::new(),
@@ -93,12 +93,12 @@ impl FolderScanner {
     }
 
     pub(super) fn open(&self) -> Result<RootDir, FileError> {
-        RootDir::open(&self.work)?.open_subdir(&self.path)
+        RootDir::open(&self.work_dir)?.open_subdir(&self.path)
     }
 
     /// Scans the directory. `is_running` is asked afterwards whether the stage still runs normally.
     pub(super) fn scan(&mut self, is_running: impl FnOnce() -> bool) -> io::Result<FolderScan> {
-        let mut scan = FolderScan { at_ms: utc_ms(), ..FolderScan::default() };
+        let mut scan = FolderScan { at_ms: wall_ms(), ..FolderScan::default() };
         let root = match self.open() {
             Ok(root) => root,
             Err(FileError::Missing(..)) => {
@@ -121,7 +121,8 @@ impl FolderScanner {
                     pending.push((path, renamed_ns));
                 } else if meta.is_symlink() {
                     let modified_ns = FileVersion::of(&meta).modified_ns;
-                    let target = resolve_link(&root, &path, &[]).ok();
+                    let root_aliases = [];
+                    let target = resolve_link(&root, &path, &root_aliases).ok();
                     let link = |resolved: RelPath| SavedLink {
                         target: resolved.as_str().into(),
                         modified_ns,
@@ -196,7 +197,7 @@ impl FolderScanner {
         while let Some(Ok(events)) = self.renames.as_ref().map(Inotify::read_events) {
             for event in events {
                 match event.name.and_then(|name| name.into_string().ok()) {
-                    Some(name) => self.renamed_ms.extend([(name, utc_ms())]),
+                    Some(name) => self.renamed_ms.extend([(name, wall_ms())]),
                     // The directory was removed, or events were lost. The next scan adds a new watch.
                     None => self.renames = None,
                 }
@@ -280,10 +281,11 @@ mod tests {
 
     #[test]
     fn scan_reports_open_files_renames_and_links() {
-        let work = tempfile::tempdir().expect("a folder");
-        let at = |path: &str| work.path().join("ckpt").join(path);
+        let work_dir = tempfile::tempdir().expect("a folder");
+        let at = |path: &str| work_dir.path().join("ckpt").join(path);
         fs::create_dir_all(at(".new")).expect("made");
-        let mut scanner = FolderScanner::new(work.path(), RelPath::parse("ckpt").expect("a path"));
+        let mut scanner =
+            FolderScanner::new(work_dir.path(), RelPath::parse("ckpt").expect("a path"));
         let mut writer = fs::File::create(at("last.pt")).expect("made");
         writer.write_all(b"half").expect("written");
         fs::write(at(".new/state"), "1").expect("written");

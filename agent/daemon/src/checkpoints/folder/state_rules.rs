@@ -6,7 +6,8 @@ use super::scan::{FolderScan, ScannedEntry};
 /// Decides which files of a scan hold training state. Only those make a checkpoint.
 pub(super) struct StateRules {
     has_weights: bool,
-    /// Whether a model outside step directories is a result, because checkpoints look different.
+    /// Whether a finished model (an export) outside step directories is only a result of the stage,
+    /// because the scan has checkpoints under other names.
     ignores_exports: bool,
 }
 
@@ -22,7 +23,7 @@ impl StateRules {
         let is_accelerate = |path: &str| {
             group_of(path).is_empty() && names::file_name(path).starts_with("random_states_")
         };
-        // If every checkpoint is named like an export, as below `final-run/`, none is one.
+        // If every checkpoint is named like an export, as below `final-run/`, none counts as an export.
         let outranks_exports = |path: &str| {
             let is_named_final = group_of(path).is_empty()
                 && names::is_self_contained(path)

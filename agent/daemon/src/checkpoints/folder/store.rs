@@ -26,8 +26,8 @@ pub(super) struct StoredSnapshot {
     pub(super) manifest: FolderManifest,
 }
 
-/// Fetches the structure of the snapshot whose parts are `roots`. Returns `None` if there are none.
-/// `worker_dir` is the worker's directory.
+/// Fetches and merges the trees and manifests of a snapshot. `roots` has one tree for each worker
+/// that saved a part. Returns `None` if `roots` is empty.
 pub(super) async fn load(
     downloader: &Downloader,
     roots: &[Digest],
@@ -39,7 +39,7 @@ pub(super) async fn load(
     let name = relative(MANIFEST)?;
     for root in roots {
         let tree = downloader.tree(*root).await?;
-        // It exists from the second part on.
+        // Remove the previous part's manifest, if any.
         let _ = std::fs::remove_file(scratch.join(MANIFEST));
         downloader.fetch_tree(&tree, &name, &scratch).await?;
         let bytes = fs_err::read(scratch.join(MANIFEST)).map_err(|source| TransferError::Io {

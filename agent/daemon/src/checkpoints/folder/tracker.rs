@@ -1,7 +1,10 @@
 //! Follows a checkpoint directory from scan to scan, and plans its snapshots. No I/O and no clock.
 //!
-//! A snapshot has the newest complete version of each step directory, and of the remaining files as
-//! a group. Where a save is in progress, it keeps what the previous snapshot had.
+//! A snapshot has the newest complete version of each group: of each step directory, such as
+//! `checkpoint-500`, and of the remaining files, whose directory is given as `""`. Where a save is
+//! in progress, it keeps what the previous snapshot had.
+//!
+//! A path's shape has `#` for its step numbers, so it is the same in successive saves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -138,7 +141,8 @@ impl FolderTracker {
                     at_ms: entry.written_ms,
                     is_state,
                 };
-                if self.cycle.record(write) {
+                let begins_new_save = self.cycle.record(write);
+                if begins_new_save {
                     self.open_for_saves.values_mut().for_each(|saves| *saves += 1);
                 }
             }
@@ -150,8 +154,9 @@ impl FolderTracker {
         if self.position != GangPosition::Alone {
             let entries = scan.files.keys().chain(scan.dirs.keys()).chain(scan.links.keys());
             let current: BTreeSet<String> = entries.cloned().collect();
-            let is_top = |path: &&String| parent(path).is_empty() || current.contains(parent(path));
-            let vanished = self.present.difference(&current).filter(is_top);
+            let parent_exists =
+                |path: &&String| parent(path).is_empty() || current.contains(parent(path));
+            let vanished = self.present.difference(&current).filter(parent_exists);
             self.removed.extend(vanished.map(|path| (path.clone(), scan.at_ms)));
             self.removed.retain(|path, _| !current.contains(path));
             self.present = current;
@@ -175,7 +180,7 @@ impl FolderTracker {
             };
 
             let name = if dir.is_empty() { file } else { dir };
-            let save = self.pending(scan, dir, changed, last.written_ms, &patterns);
+            let save = self.pending_save(scan, dir, changed, last.written_ms, &patterns);
             let is_in_step_dir = newest.is_some_and(|(name, _)| scan.dirs.contains_key(name));
             let checked = match save.check(scan, writer) {
                 // The leader pairs a gang's parts by name, so each step needs its own snapshot.
@@ -241,7 +246,7 @@ impl FolderTracker {
         groups
     }
 
-    fn pending<'a>(
+    fn pending_save<'a>(
         &self,
         scan: &FolderScan,
         dir: &'a str,

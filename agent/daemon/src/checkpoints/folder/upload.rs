@@ -12,12 +12,13 @@ use crate::checkpoints::restore::is_lost;
 use crate::checkpoints::status::UploadWarning;
 use crate::fault::WorkerFailure;
 
-/// Stores a captured snapshot. Returns `None` if the store has lost the previous one, `roots`.
+/// Stores a captured snapshot, which takes its unchanged files from the trees `previous_roots` of
+/// the previous snapshot. Returns `None` if the store has lost that one.
 pub(super) async fn publish(
     ctx: &Arc<CheckpointContext>,
     step: &str,
     captured: &CapturedSnapshot,
-    roots: Vec<Digest>,
+    previous_roots: Vec<Digest>,
 ) -> Result<Option<PublishedTree>, WorkerFailure> {
     let label = format!("checkpoint {step}");
     let remote = ctx.blobs.remote();
@@ -29,14 +30,14 @@ pub(super) async fn publish(
     let lost_flag = previous_lost.clone();
 
     let publish = async move |_: Uploader| {
-        let stored = match store::load(&downloader, &roots, &worker_dir).await {
+        let stored = match store::load(&downloader, &previous_roots, &worker_dir).await {
             Ok(previous) => {
                 let previous = previous.map(|previous| previous.tree);
                 store::store(&remote, &downloader, listing, &manifest, previous.as_ref()).await
             }
             Err(error) => Err(error),
         };
-        if !roots.is_empty() && stored.as_ref().is_err_and(is_lost) {
+        if !previous_roots.is_empty() && stored.as_ref().is_err_and(is_lost) {
             lost_flag.get_or_init(|| ());
             // Unlike an error of the store, this one is not retried.
             return Err(TransferError::Stopped);

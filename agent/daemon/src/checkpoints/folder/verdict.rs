@@ -19,6 +19,7 @@ const UNKNOWN_DIR_MS: u64 = 10_000;
 /// The quiet time for a save that looks unfinished.
 const DOUBTFUL_MS: u64 = 60_000;
 
+/// The file with which Hugging Face Trainer ends a save. Accelerate ends with `random_states_0.pkl`.
 const TRAINER_STATE: &str = "trainer_state.json";
 const DONE_MARKER: &str = ".done";
 
@@ -39,7 +40,7 @@ pub(super) struct PendingSave<'a> {
     pub(super) dir: &'a str,
     /// The files that changed since the last checkpoint, without logs.
     pub(super) changed: Vec<(&'a str, &'a ScannedEntry)>,
-    /// What this save has written so far.
+    /// The shape (the path with `#` for step numbers) and size of each file written so far.
     pub(super) written: SavePattern,
     /// What the previous save of this kind wrote; empty if there was none.
     pub(super) expected: SavePattern,
@@ -184,7 +185,7 @@ impl PendingSave<'_> {
         self.changed.iter().any(|(path, _)| matches(file_name(path)))
     }
 
-    /// Returns whether the writer has marked the save as complete. Fails if it is known to write a
+    /// Returns whether Trainer or Accelerate has marked the save as complete. Fails if it is known to write a
     /// marker and has not done so yet.
     fn check_markers(&self, scan: &FolderScan) -> Result<bool, String> {
         let is_expected =

@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use runyard_blobs::RelPath;
 use runyard_proto::agent::{CheckpointStatus, SavedCheckpoint};
 use runyard_runtime::ExitReason;
-use runyard_runtime::clock::utc_ms;
-use runyard_support::error_chain;
+use runyard_support::{error_chain, wall_ms};
 use runyard_transport::task::blocking;
 use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
@@ -61,7 +60,7 @@ pub(crate) struct FolderWatcher {
     snapshot_ms: u64,
     /// The save in progress, and since when some save has been incomplete.
     incomplete: Option<(IncompleteSave, u64)>,
-    /// Why the last scan or snapshot failed, and when to try again.
+    /// Why the last scan or snapshot failed, and when to try again, in Unix ms; 0 after a scan.
     failure: Option<(String, u64)>,
     /// Set once the stage has overwritten a hard-linked file during its upload.
     copy_all: bool,
@@ -162,7 +161,7 @@ impl FolderWatcher {
             Err(fault) => {
                 tracing::warn!(worker = %ctx.key, step, reason = fault.reason, "failed to save checkpoint");
                 let reason = format!("checkpoint `{step}` was not saved: {}", fault.reason);
-                self.failure = Some((reason, utc_ms() + RETRY_MS));
+                self.failure = Some((reason, wall_ms() + RETRY_MS));
                 false
             }
         }
@@ -276,7 +275,7 @@ impl FolderWatcher {
     }
 
     fn report_status(&self, ctx: &CheckpointContext) {
-        let now_ms = utc_ms();
+        let now_ms = wall_ms();
         let is_unwritten = !self.tracker.has_written() && self.index.saved.is_empty();
         let is_overdue = |(_, since_ms): &&(IncompleteSave, u64)| {
             now_ms.saturating_sub(*since_ms) >= INCOMPLETE_WARNING_MS
@@ -292,6 +291,7 @@ impl FolderWatcher {
             // Rounded down, so that the report does not change with every scan.
             let rounded = |ms: u64| if ms < 2_000 { ms - ms % 250 } else { ms - ms % 2_000 };
             status.interval_ms = rounded(self.tracker.interval_ms(now_ms).min(900_000));
+            // Until when this worker is known to have written no training state; 0 if it has.
             status.unwritten_until_ms = match writer_state(ctx) {
                 _ if !is_unwritten => 0,
                 WriterState::Finished => u64::MAX,

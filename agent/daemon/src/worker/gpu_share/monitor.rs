@@ -116,11 +116,12 @@ fn attribute_sample(
     let mut attribution =
         attribute(processes, &previous_pids, |pid| match process_owner(pid, &shims) {
             ProcessOwner::Worker(index) => ProcessOwner::Worker(positions[index]),
+            // Another user's process may be a container's, so its owner is unknown.
             ProcessOwner::OtherUser if has_container => ProcessOwner::Invisible,
             other => other,
         });
 
-    // The driver hides the processes if memory is in use although it lists none.
+    // Memory in use without any listed process means that the driver hides the processes.
     if processes.is_empty() && ctx.devices.leftover_processes(&sample.uuid).is_some() {
         attribution.used = None;
     }

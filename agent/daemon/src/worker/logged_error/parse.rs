@@ -169,7 +169,8 @@ fn is_lost_peer(lines: &[&str]) -> bool {
 /// follow a progress bar.
 fn split_rank(line: &str) -> (Option<u32>, &str) {
     let split = || {
-        let (rank, rest) = line.split_once("[rank")?.1.split_once("]:")?;
+        let (_, after_marker) = line.split_once("[rank")?;
+        let (rank, rest) = after_marker.split_once("]:")?;
         // Without the space, it is a line of PyTorch's C++ log.
         let text = rest.strip_prefix(' ').or(rest.is_empty().then_some(""))?;
         Some((Some(rank.parse().ok()?), text))
@@ -178,7 +179,8 @@ fn split_rank(line: &str) -> (Option<u32>, &str) {
 }
 
 fn rank_exit(line: &LogLine) -> Option<(u32, i32)> {
-    let (rank, code) = line.text.split_once(RANK_EXIT)?.1.split_once(" exited with status ")?;
+    let (_, after_marker) = line.text.split_once(RANK_EXIT)?;
+    let (rank, code) = after_marker.split_once(" exited with status ")?;
     Some((rank.parse().ok()?, code.parse().ok()?))
 }
 
@@ -187,7 +189,8 @@ fn torchrun_root_cause(report: &[LogLine]) -> Option<(u32, i32)> {
     let start = report.iter().rposition(|line| line.text.starts_with("Root Cause"))?;
     let field = |name: &str| {
         let mut fields = report[start..].iter().filter_map(|line| line.text.split_once(':'));
-        fields.find(|(key, _)| key.trim() == name)?.1.split_whitespace().next()
+        let (_, value) = fields.find(|(key, _)| key.trim() == name)?;
+        value.split_whitespace().next()
     };
     Some((field("rank")?.parse().ok()?, field("exitcode")?.parse().ok()?))
 }

@@ -378,7 +378,7 @@ impl Agent for Fake {
             return Err(Status::unavailable("no quorum"));
         }
         // The fake coordinator's clock is an hour behind.
-        let now_ms = runyard_runtime::clock::utc_ms() - 3_600_000;
+        let now_ms = runyard_support::wall_ms() - 3_600_000;
         Ok(Response::new(HeartbeatResponse { sent_boottime_ms, known: true, now_ms }))
     }
 
