@@ -23,7 +23,7 @@ impl StateRules {
         let is_accelerate = |path: &str| {
             group_of(path).is_empty() && names::file_name(path).starts_with("random_states_")
         };
-        // If every checkpoint is named like an export, as below `final-run/`, none counts as an export.
+        // If all checkpoints are named like exports, as below `final-run/`, they still count.
         let outranks_exports = |path: &str| {
             let is_named_final = group_of(path).is_empty()
                 && names::is_self_contained(path)

@@ -185,8 +185,8 @@ impl PendingSave<'_> {
         self.changed.iter().any(|(path, _)| matches(file_name(path)))
     }
 
-    /// Returns whether Trainer or Accelerate has marked the save as complete. Fails if it is known to write a
-    /// marker and has not done so yet.
+    /// Returns whether Trainer or Accelerate has marked the save as complete. Fails if the writer
+    /// is known to write a marker and has not done so yet.
     fn check_markers(&self, scan: &FolderScan) -> Result<bool, String> {
         let is_expected =
             |name: &str| self.expected.iter().any(|(shape, _)| file_name(shape) == name);
