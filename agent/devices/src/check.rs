@@ -41,16 +41,17 @@ pub struct DeviceCheck {
 #[derive(Debug)]
 pub(crate) struct DeviceChecker {
     exe: PathBuf,
+    /// The CUDA library to load instead of the system's.
     library: Option<PathBuf>,
     /// The argument that selects the test: a full self-test or a CUDA probe.
-    verb: &'static str,
+    mode_argument: &'static str,
     /// Killed test processes that have not exited because they are stuck in the driver.
     stuck: Mutex<Vec<Child>>,
 }
 
 impl DeviceChecker {
-    pub(crate) fn new(exe: PathBuf, library: Option<PathBuf>, verb: &'static str) -> Self {
-        Self { exe, library, verb, stuck: Mutex::default() }
+    pub(crate) fn new(exe: PathBuf, library: Option<PathBuf>, mode_argument: &'static str) -> Self {
+        Self { exe, library, mode_argument, stuck: Mutex::default() }
     }
 
     /// Runs a self-test on a device. Blocks until the test finishes, `is_cancelled` returns `true`,
@@ -118,7 +119,7 @@ impl DeviceChecker {
 
     fn spawn_child(&self, uuid: &str) -> std::io::Result<Child> {
         let mut command = Command::new(&self.exe);
-        command.arg(self.verb).args(&self.library).env("CUDA_VISIBLE_DEVICES", uuid);
+        command.arg(self.mode_argument).args(&self.library).env("CUDA_VISIBLE_DEVICES", uuid);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).spawn()
     }
 }

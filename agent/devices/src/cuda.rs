@@ -234,15 +234,15 @@ impl Cuda {
             (self.functions.launch)(
                 kernel.entry,
                 blocks,
-                1,
-                1,
+                1, // grid height
+                1, // grid depth
                 THREADS_PER_BLOCK,
-                1,
-                1,
-                0,
-                std::ptr::null_mut(),
+                1,                    // block height
+                1,                    // block depth
+                0,                    // bytes of shared memory
+                std::ptr::null_mut(), // the default stream
                 arguments.as_mut_ptr(),
-                std::ptr::null_mut(),
+                std::ptr::null_mut(), // no extra options
             )
         };
         self.check_status("computing", status)?;

@@ -179,8 +179,9 @@ impl DeviceManager {
             })
             .map_err(DevicesError::Thread)?;
 
-        let checker =
-            |verb| DeviceChecker::new(config.exe.clone(), config.cuda_library.clone(), verb);
+        let checker = |mode_argument| {
+            DeviceChecker::new(config.exe.clone(), config.cuda_library.clone(), mode_argument)
+        };
         let devices = Self {
             shared,
             inbox,
@@ -274,8 +275,8 @@ impl DeviceManager {
         self.shared.lock().registry.worker_usage(worker)
     }
 
-    /// Returns the leftover processes on a device at the last poll, with a description of what was
-    /// left. Returns `None` if the device is empty or its state is unknown.
+    /// Returns the processes on a device at the last poll, with a description of what occupies it.
+    /// Returns `None` if the device is empty or its state is unknown.
     pub fn leftover_processes(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
         self.shared.lock().registry.leftover_processes(uuid)
     }
@@ -335,8 +336,11 @@ impl DeviceManager {
     /// unknown UUID is remembered but not reported anywhere.
     pub fn set_holder(&self, uuid: &str, worker: Option<WorkerKey>) {
         match worker {
-            Some(worker) => self.hold(uuid, worker, None, now(), &WorkerDeviceUsage::default()),
-            None => self.shared.lock().registry.holders.release(uuid, |_| true),
+            Some(worker) => {
+                let whole_device = None;
+                self.hold(uuid, worker, whole_device, now(), &WorkerDeviceUsage::default());
+            }
+            None => self.shared.lock().registry.holders.release(uuid, |_any_worker| true),
         }
     }
 

@@ -11,12 +11,14 @@ use crate::{helper, self_test};
 /// Call this at the start of `main`, along with the dispatch for the agent's other subprocesses.
 pub fn dispatch() {
     let mut args = std::env::args_os().skip(1);
-    let verb = args.next();
-    let mut library = || args.next().map(PathBuf::from);
-    match verb.as_deref().and_then(OsStr::to_str) {
-        Some(helper::VERB) => helper::serve(library()),
-        Some(self_test::VERB) => self_test::serve(library().as_deref(), false),
-        Some(self_test::PROBE_VERB) => self_test::serve(library().as_deref(), true),
+    let mode = args.next();
+    let mut library_path = || args.next().map(PathBuf::from);
+    match mode.as_deref().and_then(OsStr::to_str) {
+        Some(helper::VERB) => helper::serve(library_path()),
+        Some(mode @ (self_test::VERB | self_test::PROBE_VERB)) => {
+            let is_probe = mode == self_test::PROBE_VERB;
+            self_test::serve(library_path().as_deref(), is_probe);
+        }
         _ => return,
     }
     std::process::exit(0);

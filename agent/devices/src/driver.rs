@@ -128,6 +128,7 @@ impl DriverClient {
             return;
         }
         if self.library.is_none() && !may_have_driver() {
+            // There is no helper to kill, so this only schedules the next try.
             return self.kill_helper();
         }
 

@@ -26,7 +26,8 @@ pub struct HealthRecord {
     symptoms: Vec<RecordedSymptom>,
     /// The last value of the energy counter, which restarts when the driver is reloaded.
     energy_joules: Option<f64>,
-    /// Number of errors reported by the driver since this process started, by XID.
+    /// Number of errors reported by the driver since this process started, by XID (NVIDIA's error
+    /// number).
     #[serde(skip)]
     pub(crate) xids: BTreeMap<u64, u64>,
 }
@@ -96,6 +97,7 @@ impl HealthRecord {
         };
         self.symptoms.retain(is_still_active);
 
+        // The driver says that the device needs no recovery.
         if sample.recovery_action == Some(0) {
             self.clear(&[Symptom::ResetRequired, Symptom::RebootRequired]);
         }

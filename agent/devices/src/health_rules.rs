@@ -13,6 +13,7 @@ pub enum Symptom {
     /// The driver has lost the device or has not listed it for a while.
     Missing,
     /// The driver is unresponsive.
+    #[serde(rename = "Silent")]
     Silent,
     /// Querying the device returns an error, or the driver does not currently list it.
     Fault,
@@ -21,8 +22,10 @@ pub enum Symptom {
     /// A bad memory row could not be remapped.
     RemapFailed,
     /// The device has uncorrectable memory errors.
+    #[serde(rename = "Uncorrected")]
     Uncorrected,
     /// The hardware is throttling the clocks.
+    #[serde(rename = "Slowed")]
     Slowed,
     /// The self-test produced wrong results.
     WrongResults,

@@ -93,7 +93,8 @@ impl KernelLog {
 /// `3,1235,5678902,-;nvidia-nvswitch0: SXid (PCI:0000:a9:00.0): 20034, Fatal, Link 30 LTSSM Fault Up`
 fn parse_errors(line: &str, after: TimestampMs) -> Option<Vec<LoggedXid>> {
     let (head, text) = line.split_once(';')?;
-    let switch_error = || Some(text.strip_prefix("nvidia-")?.split_once(": SXid (")?.1);
+    let switch_error =
+        || text.strip_prefix("nvidia-")?.split_once(": SXid (").map(|(_, rest)| rest);
     let gpu_error = text.strip_prefix("NVRM: Xid (");
     let (location, rest) = gpu_error.or_else(switch_error)?.split_once("): ")?;
     // A MIG instance may follow the address. Old drivers omit `PCI:`.
@@ -128,7 +129,8 @@ fn implied_by_xid(number: u64, message: &str) -> Option<(Symptom, String)> {
             .then(|| (Symptom::NvlinkFailed, format!("XID {number}"))),
         // `GPU recovery action changed from 0x0 (None) to 0x2 (Node Reboot Required)`
         154 => {
-            let action = message.rsplit_once(" to 0x")?.1.split(' ').next()?;
+            let (_, new_action) = message.rsplit_once(" to 0x")?;
+            let action = new_action.split(' ').next()?;
             Symptom::from_recovery_action(u64::from_str_radix(action, 16).ok()?)
         }
         _ => None,

@@ -115,6 +115,7 @@ pub(crate) fn run(
                 if response_deadline.is_none() {
                     // Back off rather than poll a host without a driver every second.
                     next_poll = next_poll.max(driver.restart_at());
+                    // There are no results, but callers may be waiting for this poll to end.
                     shared.finish_poll(|_| {});
                 }
             }

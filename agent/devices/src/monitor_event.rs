@@ -7,7 +7,7 @@ use crate::helper::HelperMessage;
 pub(crate) enum MonitorEvent {
     /// Requests an immediate poll.
     PollNow,
-    /// A message from the helper with the given ID.
+    /// A message from the helper process, which calls the GPU driver, with the helper's ID.
     HelperMessage(u32, HelperMessage),
     /// The helper with the given ID has exited.
     HelperExited(u32),

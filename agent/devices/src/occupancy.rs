@@ -25,8 +25,8 @@ pub(crate) struct OccupancyTracker {
     user_names: BTreeMap<u32, String>,
     /// The baseline of each device: the lowest memory usage seen while it had no process.
     baselines: BTreeMap<String, ByteSize>,
-    /// The number of the helper that measured the baselines. A new helper may have a different
-    /// driver that uses more memory.
+    /// The number of the driver helper process that measured the baselines. A new helper may have
+    /// a different driver that uses more memory.
     helper_id: u32,
 }
 

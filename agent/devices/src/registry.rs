@@ -184,7 +184,8 @@ impl DeviceRegistry {
         let has_same_devices = polled.is_empty()
             || polled.iter().any(|(info, _)| self.restored.contains_key(info.physical_uuid()));
         let missing = std::mem::take(&mut self.devices).into_iter().filter(|(info, sample)| {
-            let is_tracked = sample.at.get() > 0 || !self.holders.on_device(&info.uuid).is_empty();
+            let was_sampled = sample.at.get() > 0;
+            let is_tracked = was_sampled || !self.holders.on_device(&info.uuid).is_empty();
             let requires_drain =
                 has_same_devices && self.restored.get(info.physical_uuid()) == Some(&true);
             // If a missing MIG instance's parent is present, the device was repartitioned, so drop
@@ -366,7 +367,8 @@ impl DeviceRegistry {
                 self.devices.iter().filter(|(info, _)| held_uuids.contains(&info.uuid) == is_held);
             devices.flat_map(|(info, _)| info.files.iter().cloned()).collect()
         };
-        files(false).difference(&files(true)).cloned().collect()
+        let (other_files, held_files) = (files(false), files(true));
+        other_files.difference(&held_files).cloned().collect()
     }
 
     pub(crate) fn is_simulated(&self, uuid: &str) -> bool {

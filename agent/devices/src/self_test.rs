@@ -68,6 +68,7 @@ pub(crate) enum SelfTestResult {
 
 /// Tests the visible device and writes the result to stdout.
 pub(crate) fn serve(library: Option<&Path>, is_probe: bool) {
+    // Exit when the agent closes stdin, even if the driver hangs.
     std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
         helper::kill_self();

@@ -22,8 +22,8 @@ pub struct DeviceUse {
     pub uuid: String,
     /// Time from when the worker acquired the device until the last sample.
     pub time: DurationMs,
-    /// The part of `time` without samples, for example while no agent was running. Only energy is
-    /// known for this part.
+    /// The part of `held_time` without samples, for example while no agent was running. Only energy
+    /// is known for this part.
     pub unsampled: DurationMs,
     /// The fraction of time in which a kernel was running, from 0 to 1.
     pub utilization_ratio: Option<f64>,
@@ -115,8 +115,9 @@ impl UsageAccumulator {
         while offset_ms / self.bucket_ms >= BUCKETS_MAX as u64 {
             let pairs = self.buckets.chunks(2);
             let sum = |pair: &[(f64, f64)]| {
-                pair.iter()
-                    .fold((0.0, 0.0), |total, bucket| (total.0 + bucket.0, total.1 + bucket.1))
+                pair.iter().fold((0.0, 0.0), |(busy_sum, observed_sum), (busy, observed)| {
+                    (busy_sum + busy, observed_sum + observed)
+                })
             };
             self.buckets = pairs.map(sum).collect();
             self.bucket_ms *= 2;
@@ -126,15 +127,16 @@ impl UsageAccumulator {
         if self.buckets.len() <= index {
             self.buckets.resize(index + 1, (0.0, 0.0));
         }
-        self.buckets[index].0 += ratio * interval_ms;
-        self.buckets[index].1 += interval_ms;
+        let (busy_ms, observed_ms) = &mut self.buckets[index];
+        *busy_ms += ratio * interval_ms;
+        *observed_ms += interval_ms;
     }
 
     fn summary(&self, uuid: &str) -> DeviceUse {
-        let (busy, observed) = self
-            .buckets
-            .iter()
-            .fold((0.0, 0.0), |sum, bucket| (sum.0 + bucket.0, sum.1 + bucket.1));
+        let (busy, observed) =
+            self.buckets.iter().fold((0.0, 0.0), |(busy_sum, observed_sum), (busy, observed)| {
+                (busy_sum + busy, observed_sum + observed)
+            });
         let ratio = |(busy, observed): &(f64, f64)| (*observed > 0.0).then(|| busy / observed);
         DeviceUse {
             uuid: uuid.to_owned(),

@@ -54,7 +54,8 @@ pub(crate) async fn admit(
     mut preferred: Option<Arc<Revision>>,
     tried: &[Arc<ReplicaState>],
 ) -> Result<RequestAttempt, Refusal> {
-    // The watch must see only requests that reached their revision by chance.
+    // The watch, which compares revisions statistically, must see only requests that reached
+    // their revision by chance.
     let mut is_random = preferred.is_none();
     for _ in 0..PICKS_MAX {
         let split = deployment.split();
@@ -64,7 +65,8 @@ pub(crate) async fn admit(
         };
 
         let mut now = Instant::now();
-        let mut slot = revision.slots().acquire(tried, None, now);
+        let queue_ticket = None;
+        let mut slot = revision.slots().acquire(tried, queue_ticket, now);
         if let Err(shortage @ (SlotShortage::Busy | SlotShortage::Starting)) = slot {
             slot = Box::pin(wait_for_slot(deployment, &revision, selection, tried, shortage)).await;
             now = Instant::now();
@@ -79,6 +81,7 @@ pub(crate) async fn admit(
                 }
                 return Ok(attempt);
             }
+            // A new route has removed the replicas. Pick again once it is published.
             Err(SlotShortage::Unavailable) => deployment.await_update(),
             Err(shortage) => {
                 revision.slots().reject(now);

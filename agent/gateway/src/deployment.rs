@@ -57,8 +57,11 @@ pub(crate) struct Deployment {
 #[derive(Debug, Default)]
 pub(crate) struct DeploymentState {
     pub(crate) revisions: BTreeMap<u32, RevisionEntry>,
+    /// The route's fallback revision, which [`Self::fallback_revision`] may override.
     serving: u32,
-    latched_by_route: u32,
+    /// According to the route, revisions up to this number were rolled back.
+    rolled_back_through: u32,
+    /// The latest rollback that this gateway made itself.
     pub(crate) latch: Option<RollbackLatch>,
     drain_timeout: Duration,
 }
@@ -74,7 +77,7 @@ pub(crate) struct RevisionEntry {
 impl DeploymentState {
     /// Returns the revision that traffic falls back to.
     ///
-    /// If the route still names a rolled-back revision as serving, the route is stale and the
+    /// If the route still names a rolled-back revision as fallback, the route is stale and the
     /// latch's target wins. The exception is a route that no longer contains that target, because a
     /// bad revision is better than none.
     pub(crate) fn serving(&self) -> u32 {
@@ -93,10 +96,10 @@ impl DeploymentState {
     }
 
     /// Returns whether a revision is newer than every rollback, and may therefore get traffic
-    /// besides the serving one.
+    /// besides the fallback revision.
     pub(crate) fn is_after_rollbacks(&self, number: u32) -> bool {
         let latched = self.latch.as_ref().map_or(0, |latch| latch.revision);
-        number > latched.max(self.latched_by_route)
+        number > latched.max(self.rolled_back_through)
     }
 }
 
@@ -144,7 +147,7 @@ impl Deployment {
         if let Some(route) = route {
             self.keys.store(Arc::new(self.keys.load().updated(route)));
             state.serving = route.serving;
-            state.latched_by_route = route.latch;
+            state.rolled_back_through = route.latch;
             state.drain_timeout = Duration::from_millis(route.drain_ms);
         }
 
@@ -207,11 +210,11 @@ impl Deployment {
     /// Recomputes the traffic split and publishes it atomically.
     pub(crate) fn publish_split(&self, state: &mut DeploymentState) {
         let now = Instant::now();
-        let serving = state.serving();
+        let fallback = state.serving();
         for entry in state.revisions.values().filter(|entry| !entry.is_draining) {
             let revision = &entry.revision;
             revision.refresh(now);
-            let should_serve = revision.number == serving || entry.weight >= FULL_WEIGHT;
+            let should_serve = revision.number == fallback || entry.weight >= FULL_WEIGHT;
             if should_serve && revision.is_ready() && !revision.is_stalled(now) {
                 // The revision may have missed its readiness deadline, but it is meant to serve and
                 // is now ready.

@@ -12,14 +12,15 @@ use crate::replica::ReplicaState;
 use crate::revision::Revision;
 use crate::watch::{Observation, RequestEnding};
 
-/// An attempt to serve a request on one replica. If it is dropped without being settled, the client
+/// An attempt to serve a request on one replica. If it is dropped without an outcome, the client
 /// has disconnected and it counts as neither success nor failure.
 #[derive(Debug)]
 pub(crate) struct RequestAttempt {
     pub(crate) deployment: Arc<Deployment>,
     pub(crate) revision: Arc<Revision>,
     pub(crate) replica: Arc<ReplicaState>,
-    /// `None` if the watch must not see the attempt, because it was not routed at random.
+    /// The record for the watch, which compares revisions statistically. `None` if the watch must
+    /// not see the attempt, because it was not routed at random.
     pub(crate) observation: Option<Observation>,
     /// No client sees an error of this attempt, because it is mirrored or will be retried.
     pub(crate) is_hidden_from_client: bool,
@@ -71,7 +72,7 @@ impl RequestAttempt {
 
     /// Records an error. The attempt remains in flight.
     pub(crate) fn record_error(&mut self) {
-        self.record_outcome(true);
+        self.record_outcome(/* is_error */ true);
     }
 
     /// Records the outcome and ends the attempt.

@@ -38,8 +38,11 @@ impl Deployment {
             if self.watch.is_error_score(revision.number, score) {
                 revision.counters.errors.fetch_add(1, Ordering::Relaxed);
             }
-            for number in ticket.iter().flat_map(|ticket| self.watch.record_score(ticket, score)) {
-                self.roll_back_or_alarm(number);
+            // Only a request that was routed at random has a ticket, and counts in the comparison.
+            for regressed_revision in
+                ticket.iter().flat_map(|ticket| self.watch.record_score(ticket, score))
+            {
+                self.roll_back_or_alarm(regressed_revision);
             }
         }
         Some(revision.number)

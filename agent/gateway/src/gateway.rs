@@ -38,7 +38,8 @@ const LATCH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub struct GatewayOptions {
     /// The address on which to listen for clients. Port 0 picks a free port.
     pub address: SocketAddr,
-    /// The directory that holds `latches.json`. Created if missing.
+    /// The directory that holds `latches.json`, the record of this gateway's own rollbacks. Created
+    /// if missing.
     pub state_dir: PathBuf,
     /// Response timeout. A replica fails with 504 if it has not started responding this long after
     /// the last request byte, or reads none of the body for this long. A client that sends none of
@@ -50,7 +51,7 @@ pub struct GatewayOptions {
     /// Timeout for receiving a request's headers. It also closes idle connections. Bodies may take
     /// any time as long as they make progress.
     pub header_timeout: Duration,
-    /// If set, the gateway accepts only TLS. The handshake must end within `head_within`.
+    /// If set, the gateway accepts only TLS. The handshake must end within `header_timeout`.
     pub tls: Option<Arc<rustls::ServerConfig>>,
 }
 
@@ -58,14 +59,14 @@ impl GatewayOptions {
     /// Returns the default options: a 5-minute response timeout, 10,000 connections and a 30-second
     /// header timeout.
     pub fn new(address: SocketAddr, state_dir: PathBuf) -> Self {
-        let answer_within = Duration::from_secs(300);
-        let head_within = Duration::from_secs(30);
+        let response_timeout = Duration::from_secs(300);
+        let header_timeout = Duration::from_secs(30);
         Self {
             address,
             state_dir,
-            response_timeout: answer_within,
+            response_timeout,
             connections_max: 10_000,
-            header_timeout: head_within,
+            header_timeout,
             tls: None,
         }
     }

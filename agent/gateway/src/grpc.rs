@@ -101,7 +101,8 @@ const SERVING: i32 = 1;
 /// Returns the body of a health check. An empty `service` means the whole server.
 pub(crate) fn health_request(service: &str) -> Bytes {
     let message = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
-    let mut body = vec![0];
+    let uncompressed = 0;
+    let mut body = vec![uncompressed];
     body.put_u32(message.len() as u32);
     body.extend(message);
     body.into()

@@ -140,7 +140,8 @@ pub(crate) fn add_forwarded(
     prefix: Option<&str>,
     is_https: bool,
 ) {
-    if headers.append(FORWARDED_FOR, origin.address.clone()) {
+    let had_earlier_hops = headers.append(FORWARDED_FOR, origin.address.clone());
+    if had_earlier_hops {
         let hops = items(headers, FORWARDED_FOR).collect::<Vec<_>>().join(&b", "[..]);
         set(headers, FORWARDED_FOR, hops);
     }

@@ -63,7 +63,7 @@ pub(crate) struct LatchStore {
     state: Mutex<LatchStoreState>,
     /// Wakes the writer task.
     pub(crate) wake_writer: Arc<Notify>,
-    /// Written by the same task.
+    /// The measurements that new revisions are compared with. The writer task persists them too.
     pub(crate) baselines: Arc<BaselineStore>,
 }
 
@@ -75,7 +75,8 @@ struct LatchStoreState {
     changes: u64,
     written: u64,
     attempted: u64,
-    changed_at: BTreeMap<LatchKey, u64>,
+    /// The value of `changes` when each latch was last set.
+    last_change_number: BTreeMap<LatchKey, u64>,
 }
 
 impl LatchStore {
@@ -118,7 +119,7 @@ impl LatchStore {
         state.changes += 1;
         let key = (latch.project.clone(), latch.deployment.clone());
         let change = state.changes;
-        state.changed_at.insert(key.clone(), change);
+        state.last_change_number.insert(key.clone(), change);
         state.latches.insert(key, latch);
         drop(state);
         self.wake_writer.notify_one();
@@ -133,7 +134,7 @@ impl LatchStore {
     ) -> bool {
         let state = self.lock();
         let key = (project.clone(), deployment.clone());
-        state.changed_at.get(&key).is_none_or(|change| *change <= state.attempted)
+        state.last_change_number.get(&key).is_none_or(|change| *change <= state.attempted)
     }
 
     /// Persists pending changes. Only a failure to write the latches is an error.

@@ -30,6 +30,7 @@ pub(crate) fn copy(
     }
 
     let deployment = &primary.deployment;
+    // Retries and previews are not observed, and are not copied either.
     let Some(original) = primary.observation.as_mut() else { return };
     let shadow = deployment.split().draw_shadow(&deployment.shared.rng).cloned();
     let Some(shadow) = shadow.filter(|shadow| shadow.number != primary.revision.number) else {
@@ -50,12 +51,14 @@ pub(crate) fn copy(
         let _permit = permit;
         let Ok(chunks) = body.await else { return };
         let now = Instant::now();
-        let slot = shadow.slots().acquire(&[], None, now);
+        let (tried_replicas, queue_ticket) = (&[], None);
+        let slot = shadow.slots().acquire(tried_replicas, queue_ticket, now);
         let Ok(replica) = slot else { return shadow.slots().reject(now) };
 
         let mut attempt = RequestAttempt::begin(&deployment, shadow, replica, now);
         observation.restart_clock();
-        (attempt.observation, attempt.is_hidden_from_client) = (Some(observation), true);
+        attempt.observation = Some(observation);
+        attempt.is_hidden_from_client = true;
         let body = ReplayableBody::complete(chunks);
         send(&upstream, UpstreamRequest { parts, body, grpc, is_upgrade: false }, attempt).await;
     });
@@ -63,7 +66,7 @@ pub(crate) fn copy(
 
 async fn send(upstream: &Upstream, request: UpstreamRequest, mut attempt: RequestAttempt) {
     let Ok(response) = upstream.send(&request, &mut attempt).await else {
-        return attempt.finish(true);
+        return attempt.finish(/* is_error */ true);
     };
     if request.is_error_response(&response) {
         attempt.record_error();

@@ -67,7 +67,7 @@ impl Proxy {
             return Box::pin(handle_feedback(&deployment, &parts, body)).await;
         }
 
-        let prefix = original_uri.as_ref().map(|uri| routing::split_path(uri).0);
+        let prefix = original_uri.as_ref().map(routing::split_path).map(|(name, _rest)| name);
         let id = headers::request_id(&parts.headers, || deployment.shared.rng.next());
         headers::add_forwarded(&mut parts.headers, origin, prefix, is_https);
         parts.headers.insert(headers::REQUEST_ID, id.clone());
@@ -99,8 +99,8 @@ impl Proxy {
         *response.version_mut() = Version::default();
 
         response.map(|body| match (body, request.parts.extensions.get::<OnUpgrade>()) {
-            (Either::Left(replica), Some(client)) if is_upgraded => {
-                upgrade::spawn_tunnel(&self.upgrades, client.clone(), replica, attempt);
+            (Either::Left(http1_exchange), Some(client)) if is_upgraded => {
+                upgrade::spawn_tunnel(&self.upgrades, client.clone(), http1_exchange, attempt);
                 full("")
             }
             (body, _) => TrackedBody::new(body, attempt, request).boxed_unsync(),
@@ -127,7 +127,8 @@ fn authorize(
 ) -> Result<RevisionSelection, Refusal> {
     let split = deployment.split();
     let keys = deployment.keys.load();
-    // The sticky header may be the one that holds the key, which is removed next.
+    // The header that pins a user to a revision may be the one that holds the API key, which
+    // `authenticate` removes.
     let selection = RevisionSelection::from_headers(&request.headers, &split);
     let key = keys.authenticate(&mut request.headers)?;
     if request.uri.path() == FEEDBACK_PATH {

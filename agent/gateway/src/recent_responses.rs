@@ -24,7 +24,8 @@ pub(crate) struct RecentResponses {
 #[derive(Debug)]
 pub(crate) struct ServedResponse {
     pub(crate) revision: Arc<Revision>,
-    /// `None` if the request was not routed at random, in which case the watch must not see it.
+    /// How the request was routed. `None` if not at random, in which case it must not count in the
+    /// comparison of revisions.
     pub(crate) ticket: Option<RoutingTicket>,
     pub(crate) is_error: bool,
 }

@@ -15,13 +15,13 @@ pub(crate) fn rewrite_location(
     response: &mut HeaderMap,
     request: &Parts,
     prefix: Option<&str>,
-    is_tls: bool,
+    is_https: bool,
 ) {
     let Some(location) = response.get_mut(header::LOCATION) else { return };
     let host = headers::text(&request.headers, header::HOST);
     let text = std::str::from_utf8(location.as_bytes()).ok();
     let text =
-        text.and_then(|text| client_location(text, host, request.uri.path(), prefix, is_tls));
+        text.and_then(|text| client_location(text, host, request.uri.path(), prefix, is_https));
     if let Some(value) = text.and_then(|text| HeaderValue::try_from(text).ok()) {
         *location = value;
     }
@@ -34,7 +34,7 @@ fn client_location(
     host: Option<&str>,
     requested_path: &str,
     prefix: Option<&str>,
-    is_tls: bool,
+    is_https: bool,
 ) -> Option<String> {
     let schemes = ["http://", "https://", "//"];
     let target = match schemes.iter().find_map(|scheme| location.strip_prefix(scheme)) {
@@ -57,7 +57,7 @@ fn client_location(
 
     let origin = location.strip_suffix(target)?;
     Some(match origin.strip_prefix("http://") {
-        Some(authority) if is_tls => format!("https://{authority}{missing_prefix}{target}"),
+        Some(authority) if is_https => format!("https://{authority}{missing_prefix}{target}"),
         _ => format!("{origin}{missing_prefix}{target}"),
     })
 }

@@ -57,7 +57,7 @@ impl ReplayableBody {
     }
 
     pub(crate) fn complete(chunks: Vec<Bytes>) -> Self {
-        Self::from_parts(chunks, None)
+        Self::from_parts(chunks, /* unread */ None)
     }
 
     fn from_parts(buffered: Vec<Bytes>, unread: Option<Incoming>) -> Self {

@@ -25,18 +25,19 @@ pub(crate) async fn send(
     deployment: &Arc<Deployment>,
     request: &UpstreamRequest,
     selection: RevisionSelection,
-    id: &HeaderValue,
+    request_id: &HeaderValue,
 ) -> Result<(Response<UpstreamBody>, RequestAttempt), Refusal> {
     let mut failures = FailedAttempts::default();
-    let mut next = None;
+    let mut retry_revision = None;
     loop {
-        let mut attempt = admit(deployment, selection, next, &failures.replicas)
+        let mut attempt = admit(deployment, selection, retry_revision, &failures.replicas)
             .await
-            .inspect_err(|_| failures.unmark_rescued())?;
+            .inspect_err(|_| failures.unhide_errors())?;
         mirror::copy(upstream, request, &mut attempt);
         let result = upstream.send(request, &mut attempt).await;
         if let Err(error) = &result {
             if error.status().is_client_error() {
+                // The client is at fault, so the request must not count against the revision.
                 attempt.observation = None;
                 return Err(Refusal::new(error.status(), error.to_string()));
             }
@@ -46,19 +47,19 @@ pub(crate) async fn send(
             );
         }
 
-        next = may_retry(request, &result)
+        retry_revision = may_retry(request, &result)
             .then(|| failures.next_revision(&attempt, selection))
             .flatten();
-        if next.is_some() {
+        if retry_revision.is_some() {
             attempt.is_hidden_from_client = true;
-            attempt.finish(true);
+            attempt.finish(/* is_error */ true);
             continue;
         }
 
         let is_error = result.as_ref().map_or(true, |response| request.is_error_response(response));
-        attempt.accept_feedback(id, is_error);
+        attempt.accept_feedback(request_id, is_error);
         if is_error {
-            failures.unmark_rescued();
+            failures.unhide_errors();
             attempt.record_error();
         }
 
@@ -128,8 +129,8 @@ impl FailedAttempts {
         Some(Arc::clone(next))
     }
 
-    /// Stops counting the errors as rescued, because the client gets an error after all.
-    fn unmark_rescued(&self) {
+    /// Stops counting the errors as hidden by a retry, because the client gets an error after all.
+    fn unhide_errors(&self) {
         for revision in &self.revisions {
             revision.counters.rescued.fetch_sub(1, Ordering::Relaxed);
         }

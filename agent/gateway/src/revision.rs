@@ -17,7 +17,7 @@ pub const LATENCY_BUCKETS_MS: [u64; 13] =
     [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000];
 /// Maximum number of mirrored requests in progress for one revision.
 const MIRRORED_MAX: usize = 128;
-/// How long a revision on trial may be stalled before it is reported as not ready.
+/// How long a revision in rollout may be stalled before it is reported as not ready.
 const STALL_GRACE: Duration = Duration::from_secs(10);
 pub(crate) const STALLED_DETAIL: &str =
     "all replicas are at `max-concurrency` and complete no request; check the server's log";
@@ -37,6 +37,7 @@ pub(crate) struct Revision {
 #[derive(Debug, Default)]
 pub(crate) struct RevisionCounters {
     pub(crate) errors: AtomicU64,
+    /// The errors that no client saw, because a retry succeeded or the request was mirrored.
     pub(crate) rescued: AtomicU64,
     latency: [AtomicU64; LATENCY_BUCKETS_MS.len() + 1],
 }
@@ -151,8 +152,8 @@ impl Revision {
         true
     }
 
-    /// Returns whether the revision is on trial, turns requests away and completes none. The stable
-    /// revision takes those requests, so no error would stop the rollout.
+    /// Returns whether the revision is in rollout, turns requests away and completes none. The
+    /// stable revision takes those requests, so no error would stop the rollout.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
         let grace =
             self.readiness_timeout().map_or(STALL_GRACE, |timeout| timeout.min(STALL_GRACE));

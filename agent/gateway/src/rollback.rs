@@ -1,5 +1,5 @@
-//! Automatic rollback: feeds finished requests to the watch and acts when a test crosses its
-//! threshold.
+//! Automatic rollback: feeds finished requests to the watch, whose statistical tests compare a
+//! revision with its predecessor, and acts when a test crosses its threshold.
 
 use crate::deployment::{Deployment, affected_requests};
 use crate::latch::RollbackLatch;
@@ -8,8 +8,8 @@ use crate::watch::{Observation, RequestEnding};
 impl Deployment {
     /// Records the end of a request, which may cause a rollback. The state must not be locked.
     pub(crate) fn observe(&self, observation: Observation, ending: RequestEnding) {
-        for number in self.watch.finish(observation, ending) {
-            self.roll_back_or_alarm(number);
+        for regressed_revision in self.watch.finish(observation, ending) {
+            self.roll_back_or_alarm(regressed_revision);
         }
     }
 

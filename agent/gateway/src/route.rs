@@ -13,7 +13,7 @@ pub struct Route {
     pub project: ProjectName,
     pub deployment: DeploymentName,
     pub revisions: Vec<RouteRevision>,
-    /// Revisions up to this number were rolled back and get no traffic, except for `serving`.
+    /// Revisions up to this number were rolled back and get no traffic, except for the fallback.
     pub latch: u32,
     /// The revision that gets the remaining traffic and is the rollback target. During a canary it
     /// is the stable revision. Otherwise it is the previous revision, for as long as its replicas
@@ -21,12 +21,12 @@ pub struct Route {
     pub serving: u32,
     /// How long in-flight requests may continue after their revision has lost its traffic.
     pub drain_ms: u64,
-    /// Requests need one of `keys`, even if there is none.
+    /// Requests need one of `keys`. If that list is empty, all requests are refused.
     pub requires_key: bool,
     pub keys: Vec<RouteKey>,
     /// Host names that select this deployment and no other.
     pub hosts: Vec<String>,
-    /// The number of gateways, which share the false-alarm rate.
+    /// The number of gateways, which share the false-alarm rate of automatic rollbacks.
     pub gateways: u32,
 }
 
@@ -71,8 +71,9 @@ pub struct RouteRevision {
     /// The rollout has not finished. A request may select the revision with `x-runyard-revision`.
     pub on_trial: bool,
     pub traffic: TrafficSettings,
+    /// The statistical tests that compare this revision with `baseline_revision`.
     pub watch: WatchSettings,
-    /// When it changes, the alarm is cleared and the tests start again.
+    /// When it changes, the alarm is cleared and those tests start again.
     pub watch_epoch: u32,
 }
 
@@ -118,7 +119,8 @@ pub struct RevisionReport {
     /// neither.
     pub detail: String,
     /// The revision did not become ready within its timeout, or later was unreachable for that
-    /// long. A revision on trial also fails if it is stalled for that long.
+    /// long. A revision in rollout also fails if it is stalled (full, and completing no request)
+    /// for that long.
     pub failed: bool,
     pub requests: u64,
     /// Counts 5xx responses, connection resets, timeouts, responses with `x-runyard-error: 1` and

@@ -65,8 +65,9 @@ impl RoutingTable {
         }
 
         let (name, _) = split_path(&request.uri);
+        let (name_without_project, _) = split_name(name);
         match self.find_by_name(name, request) {
-            Err(refusal) if !self.by_name.contains_key(split_name(name).0) => {
+            Err(refusal) if !self.by_name.contains_key(name_without_project) => {
                 self.under_referring_page(request).map(Destination::Redirect).ok_or(refusal)
             }
             result => result.map(Destination::Prefixed),
@@ -109,7 +110,8 @@ impl RoutingTable {
         let page: Uri = headers::text(&request.headers, header::REFERER)?.parse().ok()?;
         let host = headers::text(&request.headers, header::HOST)?;
         let (name, _) = split_path(&page);
-        if page.authority()? != host || !self.by_name.contains_key(split_name(name).0) {
+        let (name_without_project, _) = split_name(name);
+        if page.authority()? != host || !self.by_name.contains_key(name_without_project) {
             return None;
         }
         format!("/{name}{}", request.uri.path_and_query()?).try_into().ok()

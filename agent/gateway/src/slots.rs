@@ -94,7 +94,7 @@ impl ReplicaSlots {
     }
 
     /// Takes a slot, preferably on a replica that is not in `tried`. A request without a ticket
-    /// cannot pass the queue.
+    /// cannot overtake the requests in the queue.
     pub(crate) fn acquire(
         &mut self,
         tried: &[Arc<ReplicaState>],
@@ -102,7 +102,8 @@ impl ReplicaSlots {
         now: Instant,
     ) -> Result<Arc<ReplicaState>, SlotShortage> {
         let replica = match self.pick(tried) {
-            // A retry that waits for another replica would block the queue behind it.
+            // A retry that waits for another replica would block the queue behind it, so it may
+            // take one that it has tried.
             Err(SlotShortage::Busy) if !tried.is_empty() => self.pick(&[]),
             picked => picked,
         }?;

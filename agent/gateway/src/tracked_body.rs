@@ -55,10 +55,10 @@ impl TrackedBody {
     fn finish(&mut self) {
         let Some((body, attempt)) = self.source.take() else { return };
         // Before the slot is freed, so that the next request finds the connection.
-        if let Either::Left(exchange) = body {
-            exchange.recycle(&attempt.replica.pool);
+        if let Either::Left(http1_exchange) = body {
+            http1_exchange.recycle(&attempt.replica.pool);
         }
-        attempt.finish(false);
+        attempt.finish(/* is_error */ false);
     }
 
     /// Ends the body early. A gRPC client gets a status, and any other a broken stream.
@@ -66,7 +66,7 @@ impl TrackedBody {
         if let Some((_, attempt)) = self.source.take()
             && !self.request.is_broken()
         {
-            attempt.finish(true);
+            attempt.finish(/* is_error */ true);
         }
 
         let message = format!("the replica's response broke off: {problem}");

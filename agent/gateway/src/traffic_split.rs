@@ -55,6 +55,7 @@ pub(crate) struct TrafficSplit {
     /// Each revision with the end of its subrange of `0..total`.
     parts: Vec<(u32, Arc<Revision>)>,
     total: u32,
+    /// The revision that gets the remaining traffic, and the retries of the others.
     pub(crate) serving: Option<Arc<Revision>>,
     pub(crate) shares: Arc<TrafficShares>,
     /// The ready revisions whose rollout has not finished.
@@ -81,18 +82,17 @@ impl StickyHeader {
 }
 
 impl TrafficSplit {
-    /// Builds a split from `weighted`, the ready revisions other than `serving` with their weights.
-    /// `serving` gets the remainder of `total_weight`. Without a serving revision, the others share
-    /// all traffic.
+    /// Builds a split from `weighted`, the ready revisions other than `fallback` with their weights.
+    /// `fallback` gets the remainder of `total_weight`. Without it, the others share all traffic.
     pub(crate) fn new(
         weighted: Vec<(u32, Arc<Revision>)>,
-        serving: Option<Arc<Revision>>,
+        fallback: Option<Arc<Revision>>,
         total_weight: u32,
     ) -> Self {
         let used: u32 = weighted.iter().map(|(weight, _)| weight).sum();
         let mut parts = weighted;
-        if let Some(serving) = &serving {
-            parts.push((total_weight.saturating_sub(used), Arc::clone(serving)));
+        if let Some(fallback) = &fallback {
+            parts.push((total_weight.saturating_sub(used), Arc::clone(fallback)));
         }
         parts.retain(|(weight, _)| *weight > 0);
 
@@ -107,7 +107,7 @@ impl TrafficSplit {
             end += *weight;
             *weight = end;
         }
-        Self { parts, total, serving, shares, ..Self::default() }
+        Self { parts, total, serving: fallback, shares, ..Self::default() }
     }
 
     /// Returns the hash of a request's sticky header, which is the same on every gateway.
@@ -134,7 +134,7 @@ impl TrafficSplit {
         self.shadow.as_ref().filter(|shadow| rng.below(FULL_WEIGHT) < shadow.spec().mirror_permille)
     }
 
-    /// Returns a revision that a request may select: it is on trial, or has traffic anyway.
+    /// Returns a revision that a request may select: it is in rollout, or has traffic anyway.
     pub(crate) fn preview(&self, number: u32) -> Option<&Arc<Revision>> {
         let weighted = self.parts.iter().map(|(_, revision)| revision);
         weighted.chain(&self.on_trial).find(|revision| revision.number == number)

@@ -22,7 +22,7 @@ pub(crate) fn spawn_tunnel(
             // Usually one side disconnected abruptly. Which side is at fault cannot be determined.
             tracing::debug!(%error, "upgraded connection closed with an error");
         }
-        attempt.finish(false);
+        attempt.finish(/* is_error */ false);
     };
     runyard_transport::task::spawn("gateway upgrade", tasks.track_future(tunnelling));
 }

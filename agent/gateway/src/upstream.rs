@@ -124,7 +124,7 @@ impl Upstream {
             Err(SendError::Broken(problem)) if request.body.is_broken() => {
                 return Err(SendError::ClientBroken(problem.clone()));
             }
-            // The revision never promised to speak HTTP/2, so the watch must not judge it by this.
+            // The revision never promised to speak HTTP/2, so this must not count towards a rollback.
             Err(_) if request.grpc.is_some() && !attempt.revision.spec().grpc => {
                 attempt.observation = None;
             }

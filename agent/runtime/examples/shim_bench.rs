@@ -39,21 +39,22 @@ fn main() {
     let launcher = launcher.expect("a launcher");
     let root = tempfile::tempdir().expect("a folder");
     let pool = WorkerDirPool::open(root.path()).expect("spares");
-    let kinds = [
+    // Each scenario's name, its isolation, and whether it has private directories.
+    let scenarios = [
         ("no namespaces", IsolationMode::None, false),
         ("PID and mount namespace", IsolationMode::Auto, false),
         ("the same, private /tmp and /dev/shm, limit of processes", IsolationMode::Auto, true),
     ];
 
     let mut bare_costs = Vec::new();
-    let mut shim_costs = kinds.map(|_| Vec::new());
+    let mut shim_costs = scenarios.map(|_| Vec::new());
     for _ in 0..ROUNDS {
         bare_costs.push(measure(count, &meter, |_| {
             Command::new("/bin/true").stdin(Stdio::null()).status().expect("true");
         }));
-        for (costs, (_, isolate, private)) in shim_costs.iter_mut().zip(kinds) {
+        for (costs, (_, isolation, has_private_dirs)) in shim_costs.iter_mut().zip(scenarios) {
             costs.push(measure(count, &meter, |n| {
-                run_worker(&launcher, &pool, root.path(), n, isolate, private);
+                run_worker(&launcher, &pool, root.path(), n, isolation, has_private_dirs);
             }));
         }
     }
@@ -68,11 +69,11 @@ fn main() {
         print_spread("of these the caller's", costs.iter().map(|cost| cost.process_cpu_us));
     };
     print_costs("spawn loop, no shim", &bare_costs);
-    for (costs, (name, ..)) in shim_costs.iter().zip(kinds) {
+    for (costs, (name, ..)) in shim_costs.iter().zip(scenarios) {
         print_costs(&format!("shim, {name}"), costs);
     }
 
-    let shim_count = u64::from(count) * (ROUNDS * kinds.len()) as u64;
+    let shim_count = u64::from(count) * (ROUNDS * scenarios.len()) as u64;
     let mean = STEP_MICROS.each_ref().map(|total| total.load(Ordering::Relaxed) / shim_count);
     println!(
         "mean us of a shim: create {}, launch {}, wait {}, remove {}",
@@ -199,11 +200,11 @@ fn run_worker(
     root: &Path,
     n: u32,
     isolation: IsolationMode,
-    private: bool,
+    has_private_dirs: bool,
 ) {
     // The agent reuses temporary directories too.
     let tmp = root.join(format!(".tmp-{}", n % 2));
-    if private {
+    if has_private_dirs {
         let _ = std::fs::create_dir(&tmp);
     }
     let spec = WorkerSpec {
@@ -211,9 +212,12 @@ fn run_worker(
         argv: vec!["/bin/true".into()],
         cwd: "/".into(),
         isolation,
-        tmp: private.then(|| tmp.clone()),
-        private_shm: private,
-        limits: CgroupLimits { pids: private.then_some(32_768), ..CgroupLimits::default() },
+        tmp: has_private_dirs.then(|| tmp.clone()),
+        private_shm: has_private_dirs,
+        limits: CgroupLimits {
+            pids: has_private_dirs.then_some(32_768),
+            ..CgroupLimits::default()
+        },
         ..WorkerSpec::default()
     };
 

@@ -12,6 +12,6 @@ pub(crate) use group::{WorkerCgroups, enforces_pid_limit, errno_name};
 pub use layout::{CgroupHierarchy, CgroupLayout};
 
 /// Returns the name of a worker's cgroup directory below the agent's own cgroup.
-pub(crate) fn directory_name(uid: &str) -> String {
-    format!("runyard-{uid}")
+pub(crate) fn directory_name(worker_uid: &str) -> String {
+    format!("runyard-{worker_uid}")
 }

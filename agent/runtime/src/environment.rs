@@ -134,7 +134,7 @@ impl EnvironmentError {
 }
 
 impl From<StepError> for EnvironmentError {
-    fn from(StepError { operation: what, program, source }: StepError) -> Self {
-        Self::Io { operation: what, path: program, source }
+    fn from(StepError { operation, program, source }: StepError) -> Self {
+        Self::Io { operation, path: program, source }
     }
 }

@@ -41,7 +41,7 @@ const PIPES: &str = "pipes";
 /// loader and libraries do not act on them.
 const COMMAND_ENV_PREFIX: &str = "OWN_";
 /// Exit codes for failing to enter the worker and for failing to start the command. They match
-/// those of other tools.
+/// those of `docker exec` and `env`.
 const EXIT_NOT_ENTERED: i32 = 125;
 const EXIT_NOT_STARTED: i32 = 127;
 /// Signals that are forwarded to the command. SIGHUP means that the client has disconnected.

@@ -36,7 +36,7 @@ pub struct GitRefQuery {
     pub url: String,
     /// A branch, a tag, `HEAD`, a full ref name, or an abbreviated commit ID.
     pub name: String,
-    /// The names and values of the secrets that `url` and `name` reference as `${NAME}`.
+    /// The names and values of the secrets that `url` and `ref_name` reference as `${NAME}`.
     pub secrets: Vec<(String, String)>,
     /// The user to run git as, and that user's home directory. `None` means this process's user.
     pub user: Option<(Account, PathBuf)>,
@@ -78,13 +78,13 @@ impl GitRefQuery {
         };
 
         let started = Instant::now();
-        let mut commits_by_rank = BTreeMap::new();
+        let mut commits_by_precedence = BTreeMap::new();
         let mut read_line = |line: &str| {
             if let Some((commit, ref_name)) = line.split_once('\t')
-                && let Some(rank) = refs.iter().position(|candidate| candidate == ref_name)
+                && let Some(precedence) = refs.iter().position(|candidate| candidate == ref_name)
                 && is_hexadecimal(commit)
             {
-                commits_by_rank.insert(rank, commit.to_owned());
+                commits_by_precedence.insert(precedence, commit.to_owned());
             }
             if is_cancelled() || started.elapsed() > self.timeout {
                 ControlFlow::Break(())
@@ -105,7 +105,7 @@ impl GitRefQuery {
             Ok(StepOutcome::Status(status, output)) if !status.success() => {
                 Err(self.error(&format!("git failed: {output}")))
             }
-            Ok(StepOutcome::Status(..)) => match commits_by_rank.pop_first() {
+            Ok(StepOutcome::Status(..)) => match commits_by_precedence.pop_first() {
                 Some((_, commit)) => Ok(commit),
                 // An abbreviated commit ID is already pinned, and the installer will check it.
                 None if self.name.len() >= 4 && is_hexadecimal(&self.name) => Ok(self.name.clone()),
@@ -116,7 +116,7 @@ impl GitRefQuery {
         }
     }
 
-    /// Returns `git ls-remote` for `url`, ready for the patterns.
+    /// Returns `git ls-remote` for `url`. The caller appends the refs to list.
     fn command(&self, url: &str) -> Command {
         let mut command = Command::new("git");
         let is_inherited = |name: &str| {

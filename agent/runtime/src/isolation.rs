@@ -35,9 +35,9 @@ pub struct Isolation {
     pub user_namespace: bool,
     /// Stages get a private `/tmp` and `/dev/shm`.
     pub private_tmp: bool,
-    /// Stages cannot write to the paths in [`WorkerSpec::read_only`].
+    /// Stages cannot write to the paths in [`WorkerSpec::read_only_mounts`].
     pub read_only_mounts: bool,
-    /// Stages cannot open the devices in [`WorkerSpec::closed`].
+    /// Stages cannot open the devices in [`WorkerSpec::closed_devices`].
     pub device_limits: bool,
     /// The stage's PID namespace can enforce a process limit of at least [`PIDS_BY_NAMESPACE_MIN`],
     /// without a cgroup. Requires Linux 6.14.
@@ -128,6 +128,8 @@ impl Isolation {
         }))
     }
 
+    /// Parses a shim's report, which has one word per feature: `NAME` if it was applied, or
+    /// `no-NAME:REASON`.
     fn from_report(report: &str, cgroups: CgroupLayout) -> Self {
         let has = |feature: &str| report.split(' ').any(|entry| entry == feature);
         let failure_reason = |feature: &str| {
@@ -195,6 +197,7 @@ impl Isolation {
     }
 }
 
+/// Returns a unique ID for a test worker.
 fn probe_uid() -> String {
     format!("probe-{}-{}", std::process::id(), crate::clock::boottime_ms())
 }
@@ -206,7 +209,8 @@ fn run_probe(
     spec: &WorkerSpec,
 ) -> Result<ExitStatus, ProbeError> {
     let worker = WorkerDir::create(scratch, spec)?;
-    launcher.launch(worker.path(), &[])?;
+    let no_secrets = &[];
+    launcher.launch(worker.path(), no_secrets)?;
     worker.wait(Duration::from_secs(10))?;
     let status = worker.status()?.ok_or(ProbeError::TimedOut)?;
     worker.remove()?;

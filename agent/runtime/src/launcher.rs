@@ -1,5 +1,8 @@
 //! Launches shims on behalf of the agent, through a zygote process and a pool of keepers.
 //!
+//! The zygote is a single-threaded process that forks keepers. A keeper forks one shim at a time,
+//! waits for it, and then takes the next request.
+//!
 //! The zygote is executed rather than forked so that it can be replaced after the agent has started
 //! threads, and so that it inherits no keys or locks.
 
@@ -145,7 +148,8 @@ impl Launcher {
         let mut tries = 0;
         loop {
             let secrets = secret_file(secrets).map_err(&invalid_request)?;
-            let source = match self.send_request(isolation, dir, secrets.as_ref(), tries > 0) {
+            let is_retry = tries > 0;
+            let source = match self.send_request(isolation, dir, secrets.as_ref(), is_retry) {
                 Ok(response) if response == "ok\n" => return Ok(()),
                 Ok(response) if response.is_empty() => io::ErrorKind::UnexpectedEof.into(),
                 Ok(response) => {

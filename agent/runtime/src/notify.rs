@@ -11,7 +11,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 
 use crate::worker::WorkerDir;
 
-/// A hint that a worker has changed. Check its directory for the actual state.
+/// A hint that the worker with this unique ID has changed. Check its directory for the actual state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WorkerNotification {
     /// The worker's spool has grown.
@@ -27,7 +27,7 @@ pub enum WorkerNotification {
 #[derive(Debug)]
 pub struct WorkerDirWatcher {
     inotify: Inotify,
-    /// For each watch, the worker's UID and whether the watch is on its spool.
+    /// For each watch, the worker's unique ID and whether the watch is on its spool.
     watches: HashMap<WatchDescriptor, (String, bool)>,
 }
 
@@ -63,8 +63,8 @@ impl WorkerDirWatcher {
             Ok(())
         };
 
-        add(worker.path(), state_flags, false)?;
-        add(&worker.path().join("spool"), output_flags, true)
+        add(worker.path(), state_flags, /* is_spool */ false)?;
+        add(&worker.path().join("spool"), output_flags, /* is_spool */ true)
     }
 
     /// Returns the notifications since the last call, without consecutive duplicates. Never blocks.

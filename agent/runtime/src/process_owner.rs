@@ -34,9 +34,9 @@ pub fn process_owner(pid: u32, workers: &[WorkerDir]) -> ProcessOwner {
     };
 
     let parent = |pid: &i32| processes::parent(*pid).filter(|parent| *parent > 0);
-    let lineage: Vec<i32> = std::iter::successors(Some(pid), parent).take(ANCESTORS_MAX).collect();
+    let ancestry: Vec<i32> = std::iter::successors(Some(pid), parent).take(ANCESTORS_MAX).collect();
     let is_ancestor = |worker: &WorkerDir| {
-        worker.verified_shim_pid().ok().flatten().is_some_and(|shim| lineage.contains(&shim))
+        worker.verified_shim_pid().ok().flatten().is_some_and(|shim| ancestry.contains(&shim))
     };
     if let Some(index) = workers.iter().position(is_ancestor) {
         return ProcessOwner::Worker(index);
@@ -45,7 +45,7 @@ pub fn process_owner(pid: u32, workers: &[WorkerDir]) -> ProcessOwner {
     let environment = |pid: i32| std::fs::read(format!("/proc/{pid}/environ"));
     let markers: Vec<String> =
         workers.iter().map(|worker| format!("{WORKER_MARKER}={}", worker.uid())).collect();
-    let marked_worker = lineage.iter().rev().find_map(|pid| {
+    let marked_worker = ancestry.iter().rev().find_map(|pid| {
         let variables = environment(*pid).ok()?;
         markers.iter().position(|marker| {
             variables.split(|byte| *byte == 0).any(|pair| pair == marker.as_bytes())

@@ -48,15 +48,16 @@ fn oom_score_adj_path(process: impl Display) -> String {
 /// The marker variable that identifies a worker's processes, regardless of their parent.
 pub const WORKER_MARKER: &str = "RUNYARD_WORKER";
 
-/// The environment entry of a launcher's own processes, as opposed to its ranks. They get no
-/// checkpoint signal, because they would end the ranks or forward it to shells that die of it.
+/// The environment entry of the own processes of a launcher such as torchrun, as opposed to its
+/// ranks. They get no checkpoint signal, because they would end the ranks or forward it to shells
+/// that die of it.
 pub const LAUNCHER_MARK: &str = "RUNYARD_LAUNCHER=1";
 
 /// The marker variable of processes that users start in a worker's container, set instead of
 /// [`WORKER_MARKER`]. Its value names the exec session.
 pub(crate) const EXEC_MARKER: &str = "RUNYARD_VISIT";
 
-/// A process left behind by a worker.
+/// A living process of a worker. It is a leftover once the worker has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeftoverProcess {
     /// The current PID.
@@ -195,14 +196,15 @@ pub(crate) fn notify_descendants(ancestor: Pid, signal: Signal) -> usize {
 
 /// Sends a signal to a worker's containerized processes that handle or block it. Returns how many
 /// were signalled.
-pub(crate) fn notify_container_processes(uid: &str, signal: Signal) -> usize {
-    notify(container_processes(uid, 0), signal)
+pub(crate) fn notify_container_processes(worker_uid: &str, signal: Signal) -> usize {
+    let since_boot = 0;
+    notify(container_processes(worker_uid, since_boot), signal)
 }
 
-/// Returns a worker's containerized processes that started at or after `since`, oldest first. The
+/// Returns a worker's containerized processes that started at or after `since_ticks`, oldest first. The
 /// other marked processes, the engine's client and init, are excluded because they would forward
 /// signals to processes that might die of them.
-pub(crate) fn container_processes(uid: &str, since: u64) -> Vec<Pid> {
+pub(crate) fn container_processes(worker_uid: &str, since_ticks: u64) -> Vec<Pid> {
     const INITS: [&str; 5] = ["catatonit", "podman-init", "docker-init", "tini", "dumb-init"];
     let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/pid")).ok();
     let our_namespace = namespace("self");
@@ -214,10 +216,10 @@ pub(crate) fn container_processes(uid: &str, since: u64) -> Vec<Pid> {
     // kernel may block.
     let marked = processes.filter(|(stat, pid)| {
         stat.is_alive()
-            && stat.started_ticks >= since
+            && stat.started_ticks >= since_ticks
             && !INITS.contains(&stat.name.as_str())
             && is_in_other_namespace(*pid)
-            && is_marked(*pid, uid)
+            && is_marked(*pid, worker_uid)
     });
 
     let mut by_age: Vec<_> = marked.map(|(stat, pid)| (stat.started_ticks, pid)).collect();
@@ -319,29 +321,28 @@ pub(crate) fn kill_descendants(ancestor: Pid) {
     }
 }
 
-/// Returns the living processes that carry this worker's marker or are among the cgroup's
-/// `members`.
-pub(crate) fn leftover_processes(uid: &str, members: &[i32]) -> Vec<LeftoverProcess> {
-    let mut leftovers = Vec::new();
+/// Returns the living processes that carry this worker's marker or are among `cgroup_members`.
+pub(crate) fn leftover_processes(worker_uid: &str, cgroup_members: &[i32]) -> Vec<LeftoverProcess> {
+    let mut found = Vec::new();
     for pid in pids() {
-        if !members.contains(&pid) && !is_marked(pid, uid) {
+        if !cgroup_members.contains(&pid) && !is_marked(pid, worker_uid) {
             continue;
         }
         if let Some(process) = stat(pid).filter(ProcStat::is_alive) {
-            leftovers.push(LeftoverProcess { pid, name: process.name, state: process.state });
+            found.push(LeftoverProcess { pid, name: process.name, state: process.state });
         }
     }
-    leftovers
+    found
 }
 
-/// Kills all processes that carry the marker of the worker `uid`.
-pub fn kill_marked(uid: &str) {
+/// Kills all processes that carry the marker of the worker `worker_uid`.
+pub fn kill_marked(worker_uid: &str) {
     // Scan twice. A child forked during a scan is caught by the second one, or by the caller's next
     // call.
     for _ in 0..2 {
         for pid in pids() {
-            if is_marked(pid, uid)
-                && let Some(handle) = open_marked_process(pid, uid)
+            if is_marked(pid, worker_uid)
+                && let Some(handle) = open_marked_process(pid, worker_uid)
             {
                 let _ = handle.signal(Signal::SIGKILL);
             }
@@ -352,13 +353,13 @@ pub fn kill_marked(uid: &str) {
 
 /// Opens a handle on a process if it carries the worker's marker. The marker is read *after* the
 /// handle is opened, so an unrelated process that has reused the PID is never hit (F30).
-pub(crate) fn open_marked_process(pid: i32, uid: &str) -> Option<ProcessHandle> {
+pub(crate) fn open_marked_process(pid: i32, worker_uid: &str) -> Option<ProcessHandle> {
     let handle = ProcessHandle::open(Pid::from_raw(pid)).ok()?;
-    is_marked(pid, uid).then_some(handle)
+    is_marked(pid, worker_uid).then_some(handle)
 }
 
-fn is_marked(pid: i32, uid: &str) -> bool {
-    has_variable(pid, &format!("{WORKER_MARKER}={uid}"))
+fn is_marked(pid: i32, worker_uid: &str) -> bool {
+    has_variable(pid, &format!("{WORKER_MARKER}={worker_uid}"))
 }
 
 /// Returns whether a process started with `entry`, a `NAME=value`, in its environment.

@@ -54,8 +54,8 @@ pub struct WorkerSpec {
     /// Device files that the stage must not open, enforced if a mount namespace is available.
     /// Missing files are ignored.
     pub closed_devices: Vec<PathBuf>,
-    /// Variables that replace those in `env` if every device in `closed` really is closed. `env`
-    /// must be safe without them, because an older shim ignores this field.
+    /// Variables that replace those in `env` if all `closed_devices` really are closed. `env` must
+    /// be safe without them, because an older shim ignores this field.
     pub env_if_closed: Vec<(OsString, OsString)>,
     /// Lines that the shim writes to the log before the stage starts.
     pub notices: Vec<String>,
@@ -77,7 +77,7 @@ pub struct WorkerSpec {
     /// The stage's timeout in milliseconds, measured from its start on the boot-time clock.
     pub timeout_ms: Option<u64>,
     /// The boot-time deadline at which the shim stops the stage, unless it is renewed through
-    /// [`crate::WorkerDir::deadline`]. A stage that has not started by then is never started.
+    /// [`crate::WorkerDir::set_deadline`]. A stage that has not started by then is never started.
     pub deadline_ms: Option<u64>,
 }
 

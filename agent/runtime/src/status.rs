@@ -139,7 +139,7 @@ impl ExitStatus {
                 "signal" => status.signal = Some(signed()?),
                 "reason" => {
                     let entry = ExitReason::ALL.iter().find(|(_, word)| *word == value);
-                    status.reason = entry.ok_or(corrupt(line))?.0;
+                    (status.reason, _) = *entry.ok_or(corrupt(line))?;
                 }
                 "error" => status.error = Some(unescape(value)),
                 "oom-kills" => status.oom_kills = number()?,

@@ -37,7 +37,7 @@ pub enum WorkerError {
     /// The spec is malformed or invalid.
     #[error("worker {uid}")]
     Spec {
-        /// The worker's UID.
+        /// The worker's unique ID.
         uid: String,
         /// The parse or validation error.
         source: SpecError,
@@ -45,7 +45,7 @@ pub enum WorkerError {
     /// The status file is corrupt.
     #[error("worker {uid}")]
     Status {
-        /// The worker's UID.
+        /// The worker's unique ID.
         uid: String,
         /// The parse error.
         source: StatusError,
@@ -53,7 +53,7 @@ pub enum WorkerError {
     /// The shim did not respond, and the cause is not on the caller's side.
     #[error("the shim of worker {uid} did not respond to `{command}`")]
     Unresponsive {
-        /// The worker's UID.
+        /// The worker's unique ID.
         uid: String,
         /// The command.
         command: String,
@@ -63,7 +63,7 @@ pub enum WorkerError {
     /// The shim rejected a command.
     #[error("the shim of worker {uid} rejected `{command}`: {reason}")]
     Refused {
-        /// The worker's UID.
+        /// The worker's unique ID.
         uid: String,
         /// The command.
         command: String,
@@ -73,7 +73,7 @@ pub enum WorkerError {
     /// The worker still has processes.
     #[error("worker {uid} is {state:?}: stop it first")]
     Alive {
-        /// The worker's UID.
+        /// The worker's unique ID.
         uid: String,
         /// The worker's state.
         state: WorkerDirState,
@@ -106,8 +106,8 @@ pub struct WorkerDir {
 }
 
 impl WorkerDir {
-    /// Creates `ROOT/UID` with its spec. The directory is renamed into place, so it appears
-    /// atomically.
+    /// Creates the worker's directory in `root`, named by its unique ID, with its spec. The
+    /// directory is renamed into place, so it appears atomically.
     pub fn create(root: &Path, spec: &WorkerSpec) -> Result<Self, WorkerError> {
         let invalid_spec = |source| WorkerError::Spec { uid: spec.uid.clone(), source };
         spec.check().map_err(invalid_spec)?;
@@ -132,7 +132,7 @@ impl WorkerDir {
         Ok(Self { path: path.to_path_buf(), uid })
     }
 
-    /// Returns all workers under `root`, sorted by UID. Other entries are skipped.
+    /// Returns all workers under `root`, sorted by unique ID. Other entries are skipped.
     pub fn scan(root: &Path) -> Result<Vec<Self>, WorkerError> {
         let mut workers = Vec::new();
         for entry in fs::read_dir(root)? {
@@ -142,7 +142,7 @@ impl WorkerDir {
         Ok(workers)
     }
 
-    /// Returns the worker's UID.
+    /// Returns the worker's unique ID.
     pub fn uid(&self) -> &str {
         &self.uid
     }
@@ -244,9 +244,9 @@ impl WorkerDir {
 
             let mut member_pids = cgroups.members();
             if is_lost {
-                // If the keeper was killed too, or there was none, the lock was released before the
-                // rest of the namespace died. Some of those processes may be unidentifiable, so
-                // wait for the shim, which as PID 1 exits last.
+                // If the shim's parent (the keeper) was killed too, or there was none, the lock was
+                // released before the rest of the namespace died. Some of those processes may be
+                // unidentifiable, so wait for the shim, which as PID 1 exits last.
                 member_pids.extend(self.verified_shim_pid()?);
             }
 
@@ -280,10 +280,12 @@ impl WorkerDir {
         &self,
         variables: &[&'static str],
     ) -> Result<Vec<StageProcess>, WorkerError> {
-        let pids = match (self.spec()?.container_env.is_empty(), self.verified_shim_pid()?) {
-            (true, Some(shim)) => processes::descendants(Pid::from_raw(shim)),
-            (true, None) => Vec::new(),
-            (false, _) => processes::container_processes(&self.uid, 0),
+        let is_containerized = !self.spec()?.container_env.is_empty();
+        let since_boot = 0;
+        let pids = match self.verified_shim_pid()? {
+            _ if is_containerized => processes::container_processes(&self.uid, since_boot),
+            Some(shim) => processes::descendants(Pid::from_raw(shim)),
+            None => Vec::new(),
         };
 
         let mut snapshots: Vec<_> =

@@ -53,6 +53,7 @@ fn serve(single_threaded: SingleThreaded) -> io::Result<()> {
         let mut fds = fds.into_iter();
         let Some(keeper_socket) = fds.next() else { continue };
         match sys::fork(single_threaded) {
+            // In the child, which becomes the keeper.
             Ok(true) => {
                 drop(socket);
                 // A keeper waits for its children; the zygote does not.

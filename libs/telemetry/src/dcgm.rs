@@ -115,6 +115,7 @@ pub fn encode_dcgm_metrics(gpus: &[GpuMetrics], encoder: &mut PrometheusEncoder)
     for (name, is_counter, help, read) in FIELDS {
         let mut family =
             if is_counter { encoder.counter(name, help) } else { encoder.gauge(name, help) };
+        // `slice_of` names the parent device of a MIG instance.
         for gpu in gpus.iter().filter(|gpu| gpu.device.slice_of.is_empty()) {
             let Some(value) = read(gpu) else { continue };
             let device = &gpu.device;

@@ -146,11 +146,13 @@ pub fn encode_gpu_metrics(gpus: &[GpuMetrics], encoder: &mut PrometheusEncoder) 
     let mut info = encoder.gauge("runyard_gpu_info", "Identifying information about the device.");
     for gpu in gpus {
         let device = &gpu.device;
+        let is_mig_parent = device.divided;
+        let is_mig_instance = !device.slice_of.is_empty();
         let labels: [(&str, &str); 5] = [
             ("model", &device.model),
             ("driver", &device.driver),
             ("vbios", &device.vbios),
-            ("mig", bool_label(device.divided || !device.slice_of.is_empty())),
+            ("mig", bool_label(is_mig_parent || is_mig_instance)),
             ("simulated", bool_label(device.simulated)),
         ];
         info.sample(&gpu.labels(&labels), 1.0);
@@ -174,8 +176,8 @@ pub fn encode_gpu_metrics(gpus: &[GpuMetrics], encoder: &mut PrometheusEncoder) 
     let mut family =
         encoder.gauge("runyard_gpu_throttle_active", "1 while clocks are throttled, by reason.");
     for gpu in gpus {
-        let reasons = gpu.sample.slowed.as_deref().unwrap_or_default();
-        for reason in reasons.split(", ").filter(|reason| !reason.is_empty()) {
+        let throttle_reasons = gpu.sample.slowed.as_deref().unwrap_or_default();
+        for reason in throttle_reasons.split(", ").filter(|reason| !reason.is_empty()) {
             family.sample(&gpu.labels(&[("reason", reason)]), 1.0);
         }
     }

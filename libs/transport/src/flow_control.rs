@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, mpsc};
 /// Maximum unacknowledged bytes. The receiver can buffer this many, so it never has to wait for its
 /// writer.
 pub const WINDOW_BYTES: usize = 1 << 20;
-/// Maximum size of a message that carries such bytes or describes their purpose.
+/// Maximum size of any message on such a gRPC stream, whether it carries data or not.
 pub const MESSAGE_BYTES_MAX: usize = 512 << 10;
 /// Maximum data bytes per message.
 const CHUNK_BYTES: usize = 64 << 10;

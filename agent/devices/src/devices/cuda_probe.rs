@@ -16,8 +16,8 @@ const IDLE_WAIT: Duration = Duration::from_secs(3_600);
 
 impl DeviceManager {
     /// Tests that CUDA initializes on the real devices among `uuids`. Where the host prevents that,
-    /// the device is withheld and its holder is excused. Blocks for about a second, or a minute if
-    /// the driver hangs.
+    /// the device is no longer offered, and a failure of its worker counts as an infrastructure
+    /// error. Blocks for about a second, or a minute if the driver hangs.
     pub fn probe_cuda(&self, uuids: &[String]) {
         let real: Vec<_> = uuids.iter().filter(|uuid| !self.is_simulated(uuid)).cloned().collect();
         probe(&self.shared, &self.cuda_prober, &real);

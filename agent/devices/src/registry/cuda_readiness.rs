@@ -37,6 +37,7 @@ impl DeviceRegistry {
         };
 
         let mut covered = BTreeSet::new();
+        // A device that is known only from an earlier agent's records has a sample time of 0.
         let sampled = self
             .devices
             .iter()
@@ -57,7 +58,8 @@ impl DeviceRegistry {
 
         let CheckOutcome::Done { symptom, .. } = outcome else { return };
         let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
-        // Recording the symptom again also excuses a worker placed after it was first seen.
+        // Recording the symptom again renews its time, so that a worker placed after it was first
+        // seen is not blamed for failing either.
         record.clear(&[Symptom::CudaNotReady, Symptom::NoCuda]);
         match symptom {
             // Further probes clear this, even if self-tests are disabled.

@@ -8,10 +8,11 @@ use crate::traffic_split::{FULL_WEIGHT, StickyHeader, TrafficSplit};
 
 impl DeploymentState {
     pub(super) fn compute_split(&self) -> TrafficSplit {
-        let serving = self.serving();
+        let fallback_number = self.serving();
         let routed = self.revisions.values().filter(|entry| !entry.is_draining);
         let challengers = routed.clone().filter(|entry| {
-            entry.revision.number != serving && self.is_after_rollbacks(entry.revision.number)
+            entry.revision.number != fallback_number
+                && self.is_after_rollbacks(entry.revision.number)
         });
         let healthy = challengers.clone().filter(|entry| {
             entry.revision.keeps_traffic_share() && !entry.revision.status().failed
@@ -30,7 +31,7 @@ impl DeploymentState {
         };
         let fallback = routed
             .clone()
-            .find(|entry| entry.revision.number == serving)
+            .find(|entry| entry.revision.number == fallback_number)
             .filter(|entry| entry.revision.keeps_traffic_share() || is_last_resort(entry))
             .or_else(|| {
                 let usable = challengers.filter(|entry| entry.weight > 0 && is_last_resort(entry));

@@ -42,7 +42,8 @@ pub(super) struct Http2Client([Client<HttpConnector, AttemptBody>; THREADS_MAX])
 
 impl Http2Client {
     pub(super) fn new() -> Self {
-        Self(std::array::from_fn(|_| hyper_client(true)))
+        let is_http2 = true;
+        Self(std::array::from_fn(|_| hyper_client(is_http2)))
     }
 
     pub(super) async fn send(
@@ -59,7 +60,7 @@ impl Http2Client {
         let send = || {
             let mut parts = request.parts.clone();
             parts.uri = uri.clone();
-            // It must not differ from `:authority`.
+            // `Host` must not differ from `:authority`, which is now the replica's address.
             parts.headers.remove(header::HOST);
             self.0[threads::current_index()]
                 .request(Request::from_parts(parts, request.body.begin_attempt()))

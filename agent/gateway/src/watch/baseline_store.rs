@@ -1,4 +1,5 @@
-//! Keeps the tests' baselines across restarts, in `baselines.json` beside the rollback latches.
+//! Keeps baselines across restarts, in `baselines.json` in the gateway's state directory. A baseline
+//! holds the earlier measurements that a revision is compared with once it serves alone.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,8 @@
 //! The monitors of one deployment's revisions.
+//!
+//! A monitor's tests compare a revision with its predecessor: in a split test while both get
+//! traffic, and against a stored baseline afterwards. A test has crossed once its evidence exceeds
+//! its threshold. The sampler admits only independent observations, so a user gets one turn per test.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
@@ -34,9 +38,9 @@ struct WatchState {
     revisions: Vec<WatchedRevision>,
     sampler: WatchSampler,
     /// The start of the sampler's clock.
-    origin: Option<Instant>,
+    clock_origin: Option<Instant>,
     /// The fields that any revision watches, so that an old revision is sampled for its successor.
-    paths: Arc<[String]>,
+    field_paths: Arc<[String]>,
 }
 
 impl Watch {
@@ -71,12 +75,12 @@ impl Watch {
             || state.revisions.iter().map(|watched| &watched.monitor.spec().settings);
         let is_timed =
             all_settings().any(|settings| settings.latency.or(settings.first_byte).is_some());
-        let paths: BTreeSet<String> = all_settings()
+        let field_paths: BTreeSet<String> = all_settings()
             .flat_map(|settings| &settings.fields)
             .map(|field| field.path.clone())
             .collect();
-        self.samples_responses.store(is_timed || !paths.is_empty(), Ordering::Relaxed);
-        state.paths = paths.into_iter().collect();
+        self.samples_responses.store(is_timed || !field_paths.is_empty(), Ordering::Relaxed);
+        state.field_paths = field_paths.into_iter().collect();
     }
 
     /// Starts observing a request that was drawn with `shares` and is about to be sent. It is
@@ -93,32 +97,38 @@ impl Watch {
         }
 
         let mut state = self.lock();
-        let timing = state.admit(SampleKind::Timing, &ticket, true);
-        let fields =
-            (!state.paths.is_empty()).then(|| state.admit(SampleKind::Fields, &ticket, true));
+        let is_informative = true;
+        let timing = state.admit(SampleKind::Timing, &ticket, is_informative);
+        let fields = (!state.field_paths.is_empty())
+            .then(|| state.admit(SampleKind::Fields, &ticket, is_informative));
         Observation { ticket, link: None, sample: state.sample(timing, fields.unwrap_or_default()) }
     }
 
-    /// Starts observing the copy of a request whose response has not begun.
+    /// Starts observing the copy of a request whose response has not begun. A coin toss decides
+    /// whether the copy or the original is compared.
     pub(crate) fn mirror(&self, original: &mut Observation, shadow: u32) -> Observation {
-        let is_chosen = random().is_multiple_of(2);
-        original.ticket.mirror = Some(MirrorDraw { shadow, is_chosen: !is_chosen });
-        let mirror = Some(MirrorDraw { shadow, is_chosen });
+        let is_copy_compared = random().is_multiple_of(2);
+        original.ticket.mirror = Some(MirrorDraw { shadow, is_chosen: !is_copy_compared });
+        let mirror = Some(MirrorDraw { shadow, is_chosen: is_copy_compared });
         let ticket = RoutingTicket { revision: shadow, mirror, ..original.ticket.clone() };
         let [link, original_link] = MirrorLink::pair().map(Some);
         original.link = original_link;
         let mut copy = Observation { ticket, link, sample: None };
 
         if self.samples_responses.load(Ordering::Relaxed) {
-            let chosen = if is_chosen { &mut copy.sample } else { &mut original.sample };
-            let (mut timing, mut fields) =
-                chosen.as_ref().map(|sample| (sample.timing, sample.fields)).unwrap_or_default();
+            let compared_sample =
+                if is_copy_compared { &mut copy.sample } else { &mut original.sample };
+            let (mut timing, mut fields) = compared_sample
+                .as_ref()
+                .map(|sample| (sample.timing, sample.fields))
+                .unwrap_or_default();
             let mut state = self.lock();
             let now_ms = state.now_ms();
+            let no_user = None;
             timing.split =
-                state.sampler.admit_to_split(SampleKind::Timing, None, MIRROR_WEIGHT, now_ms);
-            fields.split = !state.paths.is_empty();
-            *chosen = state.sample(timing, fields);
+                state.sampler.admit_to_split(SampleKind::Timing, no_user, MIRROR_WEIGHT, now_ms);
+            fields.split = !state.field_paths.is_empty();
+            *compared_sample = state.sample(timing, fields);
         }
         copy
     }
@@ -155,9 +165,9 @@ impl Watch {
         })
     }
 
-    /// Records that a request was refused because its revision was full. Side by side, that counts
-    /// as an error of an old revision. Otherwise the canary would serve more than its share of the
-    /// observed requests, and so have more than its share of the errors.
+    /// Records that a request was refused because its revision was full. In a split test, that
+    /// counts as an error of an old revision. Otherwise the canary would serve more than its share
+    /// of the observed requests, and so have more than its share of the errors.
     pub(crate) fn record_refusal(
         &self,
         revision: u32,
@@ -166,24 +176,27 @@ impl Watch {
     ) {
         let ticket = RoutingTicket { revision, shares: Arc::clone(shares), user, mirror: None };
         let mut state = self.lock();
-        let split = state.admit_to_split(SampleKind::Outcome, &ticket, true);
+        let is_error = true;
+        let split = state.admit_to_split(SampleKind::Outcome, &ticket, is_error);
         for watched in state.revisions.iter_mut().filter(|watched| watched.number() != revision) {
-            watched.observe_outcome(&ticket, SampleAdmission { split, baseline: false }, true);
+            watched.observe_outcome(&ticket, SampleAdmission { split, baseline: false }, is_error);
         }
     }
 
     /// Records feedback. Returns the revisions whose tests have crossed.
     pub(crate) fn record_score(&self, ticket: &RoutingTicket, score: f64) -> Vec<u32> {
         let mut state = self.lock();
-        let admission = state.admit(SampleKind::Score, ticket, true);
+        let is_informative = true;
+        let admission = state.admit(SampleKind::Score, ticket, is_informative);
         // A bad score and a failed request share their user's one turn in the error test.
         let is_bad = score <= 0.0;
         let tests_errors = state
             .revisions
             .iter()
             .any(|watched| watched.split_weight(ticket).is_some() && !watched.tests_feedback());
-        let split =
-            is_bad && tests_errors && state.admit_to_split(SampleKind::Outcome, ticket, true);
+        let split = is_bad
+            && tests_errors
+            && state.admit_to_split(SampleKind::Outcome, ticket, is_informative);
 
         self.feed_monitors(&mut state, |watched| match watched.monitor.spec().settings.feedback {
             Some(_) => watched.observe_score(ticket, admission, score),
@@ -261,8 +274,8 @@ impl WatchState {
         self.revisions.iter_mut().find(|watched| watched.number() == revision)
     }
 
-    /// Asks the sampler about an observation. One that is not informative side by side, such as a
-    /// success, does not use up its user's turn there.
+    /// Asks the sampler about an observation. One that is not informative in a split test, such as
+    /// a success, does not use up its user's turn there.
     fn admit(
         &mut self,
         kind: SampleKind,
@@ -287,7 +300,7 @@ impl WatchState {
         ticket: &RoutingTicket,
         is_informative: bool,
     ) -> bool {
-        // The coin of a mirrored request does not depend on its user.
+        // Which side of a mirrored request is compared does not depend on its user.
         let user = if is_informative && ticket.mirror.is_none() { ticket.user } else { None };
         let weight = self.revisions.iter().find_map(|watched| watched.split_weight(ticket));
         weight.is_some_and(|weight| {
@@ -303,7 +316,7 @@ impl WatchState {
     ) -> Option<Box<ResponseSample>> {
         (timing.is_used() || fields.is_used()).then(|| {
             let reader =
-                fields.is_used().then(|| FieldReader::new(Arc::clone(&self.paths), random()));
+                fields.is_used().then(|| FieldReader::new(Arc::clone(&self.field_paths), random()));
             Box::new(ResponseSample {
                 timing,
                 fields,
@@ -315,7 +328,7 @@ impl WatchState {
     }
 
     fn now_ms(&mut self) -> f64 {
-        self.origin.get_or_insert_with(Instant::now).elapsed().as_secs_f64() * 1e3
+        self.clock_origin.get_or_insert_with(Instant::now).elapsed().as_secs_f64() * 1e3
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the watch records about one request.
+//! What the watch, which compares a revision with its predecessor, records about one request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,7 +47,9 @@ pub(super) struct MirrorLink {
 /// The uses for which the sampler admitted an observation.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SampleAdmission {
+    /// Comparing two revisions that both get traffic.
     pub(super) split: bool,
+    /// Building a baseline, or comparing a revision that serves alone with its baseline.
     pub(super) baseline: bool,
 }
 

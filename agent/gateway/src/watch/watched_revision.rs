@@ -29,7 +29,7 @@ pub(super) struct WatchedRevision {
     /// The revision is the route's rollback target, so it has none itself.
     is_fallback: bool,
     /// The route gives it all traffic. A canary that only stands in for an unreachable revision
-    /// must not freeze its baseline.
+    /// must not freeze its baseline, which happens once a revision serves alone.
     is_rolled_out: bool,
     predecessor: u32,
     /// The number of responses without readable JSON, and the latest cause.
@@ -77,12 +77,14 @@ impl WatchedRevision {
         }
     }
 
-    /// Returns whether a test has crossed, and an alarm or a rollback may still have to follow.
+    /// Returns whether a test has crossed its threshold, and an alarm or a rollback may still have
+    /// to follow.
     pub(super) fn needs_action(&self) -> bool {
         self.monitor.crossing().is_some() && !(self.is_fallback && self.alarm.is_some())
     }
 
-    /// Returns this revision's weight if the request compares it with its predecessor side by side.
+    /// Returns this revision's share of the traffic that it splits with its predecessor, or `None`
+    /// if the request does not compare the two.
     pub(super) fn split_weight(&self, ticket: &RoutingTicket) -> Option<f64> {
         self.weight_against(ticket, self.predecessor)
     }
@@ -125,7 +127,8 @@ impl WatchedRevision {
         if let (Some(role), Some(reader)) = (self.value_role(ticket, sample.fields), &sample.reader)
         {
             if let Some(problem) = reader.problem() {
-                self.unreadable = (self.unreadable.0 + 1, problem);
+                let (count, _) = self.unreadable;
+                self.unreadable = (count + 1, problem);
             }
             for (path, value) in reader.values() {
                 self.monitor.observe(role, SignalKey::Field(path), value);
@@ -146,10 +149,14 @@ impl WatchedRevision {
         WatchReport { e_value: self.monitor.error_e_value(), alarm, epoch: self.epoch, signals }
     }
 
+    /// Returns how a time, field or score counts. Unlike errors, these are always compared with the
+    /// revision that the monitor was created against.
     fn value_role(&self, ticket: &RoutingTicket, admission: SampleAdmission) -> Option<SampleRole> {
         self.role(ticket, admission, self.monitor.spec().old_revision)
     }
 
+    /// Returns how a request counts in the comparison with `old_revision`, or `None` if a third
+    /// revision served it.
     fn role(
         &self,
         ticket: &RoutingTicket,

@@ -14,7 +14,7 @@ use crate::spec::CgroupLimits;
 /// The cgroup directories created for a worker.
 #[derive(Debug, Default)]
 pub(crate) struct WorkerCgroups {
-    /// Each controller's name and directory.
+    /// Each controller's name and directory. The name `v2` stands for the unified tree.
     dirs: Vec<(String, PathBuf)>,
 }
 
@@ -56,7 +56,8 @@ impl WorkerCgroups {
 
         // On a hybrid host, the v2 tree is used only for killing.
         let has_weight_cgroup = dirs.iter().any(|(controller, _)| controller == CPU_WEIGHT_ONLY);
-        if let (Some(millicores), Some((dir, true))) = (limits.cpu_milli, cgroups.dir("cpu"))
+        if let (Some(millicores), Some((dir, is_v2))) = (limits.cpu_milli, cgroups.dir("cpu"))
+            && is_v2
             && !has_weight_cgroup
         {
             report_limit("cpu", Some(millicores), set_cpu_weight(dir, millicores));

@@ -71,8 +71,8 @@ impl CgroupLayout {
             && let Some(dir) = layout.writable.get("v2").cloned()
         {
             let delegation = match &layout.shims {
-                // The process that keeps this cgroup alive for us is in it, and must move to the
-                // leaf first.
+                // The sibling cgroup holds a placeholder process that keeps it alive. That process
+                // must move to the leaf first.
                 Some(leaf) => move_processes_to_leaf(&dir, leaf)
                     .and_then(|()| enable_subtree_controllers(&dir)),
                 None => enter_leaf_and_delegate(&dir),
@@ -189,15 +189,15 @@ impl CgroupLayout {
     /// [`crate::WorkerSpec::cgroups`].
     ///
     /// The plan is minimal, because creating and removing cgroups is the most expensive part of a
-    /// start. A cgroup needed only for the CPU weight is created later. `needs_kill_cgroup` requests a cgroup
-    /// for finding and killing stray processes, for use when there is no PID namespace.
+    /// start. A cgroup needed only for the CPU weight is created later. `needs_kill_cgroup` requests
+    /// a cgroup for finding and killing stray processes, for use when there is no PID namespace.
     pub fn plan(
         &self,
-        uid: &str,
+        worker_uid: &str,
         limits: &CgroupLimits,
         needs_kill_cgroup: bool,
     ) -> Vec<(String, PathBuf)> {
-        let leaf = super::directory_name(uid);
+        let leaf = super::directory_name(worker_uid);
         let dir = |controller: &str| {
             self.writable.get(controller).map(|parent| (controller.to_string(), parent.join(&leaf)))
         };

@@ -21,7 +21,7 @@ use crate::spec::UnixUser;
 const CAPABILITIES: [&str; 8] =
     ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SYS_CHROOT"];
 /// The container's entry script. It reads the environment variables from the client's stdin
-/// ([`crate::WorkerSpec::inner`]), creates a file to signal that it has started, and executes the
+/// ([`crate::WorkerSpec::container_env`]), creates a file to signal that it has started, and executes the
 /// command.
 const ENTRY_SCRIPT: &str = r#"eval "$(cat)"; : >"$0"; exec "$@" </dev/null"#;
 /// The option that sets the user of a container's processes.
@@ -69,7 +69,7 @@ pub struct PublishedPort {
 /// Describes the container of one worker.
 #[derive(Debug, Clone)]
 pub struct ContainerSpec<'a> {
-    /// The worker's UID.
+    /// The worker's unique ID.
     pub uid: &'a str,
     /// The agent's name, used as a label by which the agent finds its containers.
     pub agent: &'a str,
@@ -128,7 +128,7 @@ impl ContainerEngine {
     /// Returns the command that runs a worker's container and exits when the container does.
     ///
     /// After a normal exit, podman has already removed the container. Docker keeps it so that
-    /// [`Self::ran_out_of_memory`] can be queried, and it must then be [removed](Self::remove).
+    /// [`Self::ran_out_of_memory`] can be queried, and it must then be [removed](Self::remove_container).
     pub fn command(&self, container: &ContainerSpec<'_>) -> Result<Vec<OsString>, ContainerError> {
         self.command_on(&HostDevices::inspect(self), container)
     }
@@ -199,7 +199,8 @@ impl ContainerEngine {
         argv.add(format!("--shm-size={}", container.shm_bytes));
 
         for target in ["/tmp", "/var/tmp"] {
-            argv.mount(container.tmp, Path::new(target), false)?;
+            let read_only = false;
+            argv.mount(container.tmp, Path::new(target), read_only)?;
         }
         let mounts = fs_err::read_to_string("/proc/self/mountinfo")?;
         for BindMount { path, read_only } in &container.binds {
@@ -207,7 +208,7 @@ impl ContainerEngine {
             // The engine makes only the top-level mount read-only, so add each submount.
             if *read_only {
                 for submount in mount_points_below(path, &mounts) {
-                    argv.mount(&submount, &submount, true)?;
+                    argv.mount(&submount, &submount, *read_only)?;
                 }
             }
         }
@@ -225,7 +226,7 @@ impl ContainerEngine {
     }
 
     fn add_network_options(&self, argv: &mut ArgvBuilder, network: NetworkMode) {
-        let NetworkMode::Private { port, host_address: at } = network else {
+        let NetworkMode::Private { port, host_address } = network else {
             argv.add("--network=host");
             return;
         };
@@ -237,7 +238,8 @@ impl ContainerEngine {
             EngineKind::Docker => "--network=bridge",
         });
         // In a private network, binding ports below 1024 affects no other process.
-        argv.add(format!("{PUBLISH_OPTION}{at}:{port}")).add("--cap-add=NET_BIND_SERVICE");
+        argv.add(format!("{PUBLISH_OPTION}{host_address}:{port}"))
+            .add("--cap-add=NET_BIND_SERVICE");
     }
 
     /// Returns the `uid:gid` of the container's processes. Unless `stage_user` is given, it maps to the

@@ -120,8 +120,8 @@ impl ContainerEngine {
         while let Some((name, candidate)) = candidates.next() {
             match candidate {
                 Ok(engine) => {
-                    let engine =
-                        engine.or_gpu_engine(|| candidates.next()?.1.ok(), HostDevices::inspect);
+                    let next_engine = || candidates.next().and_then(|(_, queried)| queried.ok());
+                    let engine = engine.or_gpu_engine(next_engine, HostDevices::inspect);
                     return Ok(engine.refresh_vulnerabilities());
                 }
                 // Keep podman's error: if both are installed, podman is the intended engine.
@@ -316,14 +316,14 @@ impl ContainerEngine {
     }
 
     /// Returns the name of a worker's container.
-    pub(super) fn container_name(uid: &str) -> String {
-        format!("{CONTAINER_PREFIX}{uid}")
+    pub(super) fn container_name(worker_uid: &str) -> String {
+        format!("{CONTAINER_PREFIX}{worker_uid}")
     }
 
     /// Removes a worker's container, including its processes and anonymous volumes. A missing
     /// container is not an error. Blocks.
-    pub fn remove(&self, uid: &str) -> Result<(), EngineError> {
-        let name = Self::container_name(uid);
+    pub fn remove(&self, worker_uid: &str) -> Result<(), EngineError> {
+        let name = Self::container_name(worker_uid);
         let removed = match self.kind {
             EngineKind::Podman => {
                 self.query(["rm", "--force", "--volumes", "--ignore", "--time", "0", &name])
@@ -343,9 +343,10 @@ impl ContainerEngine {
 
     /// Returns whether a process in a worker's exited container was OOM-killed. This is needed only
     /// for docker; with podman, the worker's own cgroup shows it. Blocks.
-    pub fn ran_out_of_memory(&self, uid: &str) -> Result<bool, EngineError> {
+    pub fn ran_out_of_memory(&self, worker_uid: &str) -> Result<bool, EngineError> {
         let format = format!("{OUTPUT_PREFIX}{{{{.State.OOMKilled}}}}");
-        let lines = self.query(["inspect", "--format", &format, &Self::container_name(uid)])?;
+        let lines =
+            self.query(["inspect", "--format", &format, &Self::container_name(worker_uid)])?;
         Ok(lines.iter().any(|line| line.strip_prefix(OUTPUT_PREFIX) == Some("true")))
     }
 
@@ -364,7 +365,7 @@ impl ContainerEngine {
         Some(podman.run_engine_command(REMOVE_TIMEOUT, words).map(drop))
     }
 
-    /// Returns the UIDs of an agent's workers that have a container, running or not.
+    /// Returns the unique IDs of an agent's workers that have a container, running or not.
     pub fn containers_of(&self, agent: &str) -> Result<Vec<String>, EngineError> {
         let filter = format!("label={AGENT_LABEL}={agent}");
         let format = format!("{OUTPUT_PREFIX}{{{{.Names}}}}");

@@ -39,7 +39,7 @@ const GRACE: Duration = Duration::from_secs(2);
 /// Describes a command to run in a worker's container.
 #[derive(Debug, Clone, Copy)]
 pub struct ContainerExec<'a> {
-    /// The worker's UID.
+    /// The worker's unique ID.
     pub uid: &'a str,
     /// The name of the worker's agent.
     pub agent: &'a str,
@@ -60,7 +60,8 @@ pub struct ContainerExec<'a> {
 }
 
 /// The processes started in containers by one exec session, or by all sessions of an agent. A
-/// signal to the engine's client would not reach them.
+/// signal to the engine's client would not reach them. Holds the prefix that their `EXEC_MARKER`
+/// variables share.
 #[derive(Debug, Clone)]
 pub struct ExecProcesses(String);
 
@@ -197,8 +198,11 @@ fn is_variable_name(name: &[u8]) -> bool {
 
 /// Reads the environment of the stage in a worker's container from `/proc`, because the engine does
 /// not know it.
-fn stage_environ(uid: &str) -> Vec<u8> {
-    let pids = processes::leftover_processes(uid, &[]).into_iter().map(|process| process.pid);
+fn stage_environ(worker_uid: &str) -> Vec<u8> {
+    let no_cgroups = &[];
+    let pids = processes::leftover_processes(worker_uid, no_cgroups)
+        .into_iter()
+        .map(|process| process.pid);
     let mut environs = pids.filter_map(|pid| std::fs::read(format!("/proc/{pid}/environ")).ok());
     let is_stage =
         |environ: &Vec<u8>| environ.split(|b| *b == 0).any(|pair| pair.starts_with(STAGE_VARIABLE));

@@ -63,10 +63,13 @@ impl ContainerEngine {
     ) -> Self {
         let host = inspect(&self);
         let has_toolkit = host.has_gpu_hook || !host.cdi_specs.is_empty();
-        if !has_toolkit || self.gpu_problem(&host, &[]).is_none() {
+        let any_gpu = &[];
+        if !has_toolkit || self.gpu_problem(&host, any_gpu).is_none() {
             return self;
         }
-        other().filter(|other| other.gpu_problem(&inspect(other), &[]).is_none()).unwrap_or(self)
+        other()
+            .filter(|other| other.gpu_problem(&inspect(other), any_gpu).is_none())
+            .unwrap_or(self)
     }
 
     /// Returns the likely remedy for a container that fails to start with GPUs.

@@ -43,7 +43,9 @@ impl ContainerEngine {
             remedy: format!("if stages with `image:` use GPUs, {}", cause.remedy),
         };
         let mut options = self.gpu_options(host, gpus).map_err(no_gpu_support)?;
-        options.extend(self.rdma_options(host, true, !gpus.is_empty()));
+        // Ask for the adapters that a stage on the host's network would get.
+        let has_host_network = true;
+        options.extend(self.rdma_options(host, has_host_network, !gpus.is_empty()));
 
         let engine = self.binary_name();
         match self.start_any_image(&options) {
@@ -98,6 +100,7 @@ impl ContainerEngine {
 
             match self.run_engine_command(TIMEOUT.saturating_sub(started.elapsed()), argv) {
                 Ok(_) => return Ok(true),
+                // This image has no shell, so try the next.
                 Err(EngineError::Failed { output, .. }) if output.contains("/bin/sh") => {}
                 Err(error @ EngineError::TimedOut { .. }) => {
                     // Only the client was killed. The timeout is reported either way.

@@ -54,7 +54,8 @@ pub(super) fn build(
     runner.try_run(compile.arg(path.join("lib")), &plan.variables)?;
 
     if account.is_some() {
-        set_owner(path, &UnixUser::default())?;
+        let root = UnixUser::default();
+        set_owner(path, &root)?;
     }
     runner.masker.scrub(path).map_err(io_error("remove the secrets from", path))?;
     let file = path.join(ACTIVATION_FILE);
@@ -76,6 +77,7 @@ pub(super) fn open_complete(path: &Path) -> Option<(PythonInterpreter, Activatio
     let (version, python) = marker.strip_suffix('\n')?.split_once('\n')?;
     let python = PythonInterpreter { path: python.into(), version: version.into() };
     let activation = Activation::decode(&read_text(&path.join(ACTIVATION_FILE)).ok()?);
+    // The version is empty for a conda environment without Python.
     let is_intact =
         version.is_empty() || (python.path.exists() && path.join("bin/python").exists());
     is_intact.then_some((python, activation))
@@ -102,7 +104,8 @@ fn install(
         (InterpreterSource::Conda { micromamba }, _) => {
             activation = conda::create(runner, micromamba, spec, &variables)?;
             let mut pairs = variables.0.into_iter().collect();
-            activation.apply(&mut pairs, |_| false);
+            let is_fixed = |_name: &str| false;
+            activation.apply(&mut pairs, is_fixed);
             variables = BuildVariables(pairs.into_iter().collect());
         }
         (InterpreterSource::Download { uv, version }, _) => {

@@ -129,7 +129,8 @@ impl EnvironmentCache {
             let lock = self.wait_for_lock(key, FlockArg::LockSharedNonblock, &mut log)?;
             if let Some(complete) = open_complete(path) {
                 touch(&path.join(COMPLETE_MARKER)).map_err(io_error("stamp", path))?;
-                return Ok(to_environment(complete, lock, true));
+                let cached = true;
+                return Ok(to_environment(complete, lock, cached));
             }
             drop(lock);
 
@@ -157,7 +158,8 @@ impl EnvironmentCache {
             lock.relock(FlockArg::LockShared)
                 .map_err(|errno| io_error("lock", path)(io::Error::from(errno)))?;
             if let Some(complete) = open_complete(path) {
-                return Ok(to_environment(complete, lock, false));
+                let cached = false;
+                return Ok(to_environment(complete, lock, cached));
             }
         }
     }

@@ -53,8 +53,9 @@ impl TextMasker {
             );
         }
 
+        // The masker needs only the values, so the names stay empty.
         let pairs: Vec<_> = forms.into_iter().map(|form| (String::new(), form)).collect();
-        Self(StageSecrets::from_pairs(&pairs).masker(&[]))
+        Self(StageSecrets::from_pairs(&pairs).masker(/* extra_texts */ &[]))
     }
 
     pub(super) fn mask(&mut self, text: &str) -> String {
@@ -137,7 +138,8 @@ pub(super) fn hide_git_login(
 
     let rest = &requirement[login.end + 1..];
     let location = rest.split(['@', '#', ' ', ';']).next().unwrap_or_default();
-    let url = variables.expand(&format!("{}{location}", &requirement[start + 4..login.start]));
+    let scheme = &requirement[start + "git+".len()..login.start];
+    let url = variables.expand(&format!("{scheme}{location}"));
     let expanded = variables.expand(&requirement[login.clone()]);
     for (name, value) in git_login_variables(&url, &expanded, variables.get("GIT_CONFIG_COUNT")) {
         variables.set(name, value);

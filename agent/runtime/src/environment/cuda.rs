@@ -59,7 +59,11 @@ fn torch_major(site_packages: &Path, version: &str) -> Option<u32> {
     let text = read_text(&site_packages.join("torch/version.py")).unwrap_or_default();
     let line = text.lines().find(|line| line.starts_with("cuda:") || line.starts_with("cuda ="));
     let declared_major = line.and_then(|line| leading_number(line.split(['\'', '"']).nth(1)?));
-    declared_major.or_else(|| Some(leading_number(version.split_once("+cu")?.1)? / 10))
+    declared_major.or_else(|| {
+        let (_, cuda_digits) = version.split_once("+cu")?;
+        // The last digit is the minor version.
+        Some(leading_number(cuda_digits)? / 10)
+    })
 }
 
 fn wheel_major(name: &str, version: &str) -> Option<u32> {

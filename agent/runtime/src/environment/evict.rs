@@ -51,7 +51,8 @@ impl EnvironmentCache {
     /// Returns the last use and key of each unused environment, least recently used first. Reads
     /// only the top-level directory.
     pub fn idle(&self) -> Vec<(SystemTime, String)> {
-        let idle = self.scan(|_| 0).into_iter().filter(|environment| !environment.in_use);
+        let skip_size = |_: &Path| 0;
+        let idle = self.scan(skip_size).into_iter().filter(|environment| !environment.in_use);
         idle.map(|environment| (environment.last_used, environment.key)).collect()
     }
 

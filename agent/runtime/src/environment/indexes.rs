@@ -39,14 +39,14 @@ impl IndexSettings {
         pip: &PipConfig,
         uses_uv: bool,
     ) -> Self {
-        let choose = |option: &str, names: &[&str]| {
-            let values = names.iter().filter_map(|name| variables.get(name));
-            let separator = if option == "find-links" { ',' } else { ' ' };
+        let choose = |pip_option: &str, uv_variables: &[&str]| {
+            let values = uv_variables.iter().filter_map(|name| variables.get(name));
+            let separator = if pip_option == "find-links" { ',' } else { ' ' };
             let words =
                 values.flat_map(|value| value.split(separator)).filter(|word| !word.is_empty());
             let uv_values: Vec<_> =
                 words.map(|word| resolve_named_index(word, variables)).collect();
-            let pip_values = pip.list(option);
+            let pip_values = pip.list(pip_option);
             if pip_values.is_empty() || (uses_uv && !uv_values.is_empty()) {
                 uv_values
             } else {
@@ -97,7 +97,7 @@ impl IndexSettings {
     fn add_options(&mut self, texts: [&String; 2], variables: &BuildVariables) {
         let mut extra = Vec::new();
         let lines = texts.into_iter().flat_map(|text| text.lines());
-        for (option, value) in lines.flat_map(|line| split_index_options(line).0) {
+        for (option, value) in lines.map(split_index_options).flat_map(|(options, _rest)| options) {
             let value = variables.expand(value);
             match option {
                 "--index-url" => (self.default, self.extra) = (Some(value), Vec::new()),
@@ -105,6 +105,7 @@ impl IndexSettings {
                 "--find-links" => self.find_links.push(value),
                 "--trusted-host" => self.trusted_hosts.push(value),
                 "--no-index" => self.no_index = true,
+                // Only `--pre` is left.
                 _ => self.prereleases = true,
             }
         }

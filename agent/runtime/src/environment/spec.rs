@@ -106,7 +106,8 @@ pub fn requirement_name(requirement: &str) -> Option<String> {
 
     let (mut name, rest) = split_name(requirement.trim_start());
     if rest.starts_with([':', '+', '/', '$']) {
-        name = split_name(rest.split_once("egg=")?.1).0;
+        let (_, egg) = rest.split_once("egg=")?;
+        (name, _) = split_name(egg);
     }
     name.starts_with(|c: char| c.is_ascii_alphanumeric()).then(|| normalize_package_name(name))
 }

@@ -22,7 +22,8 @@ pub struct PythonInterpreter {
 /// Finds an interpreter for a version such as `3.11` or `3.11.7`, or the host's `python3` if
 /// `requested` is `None`.
 pub fn find_python(requested: Option<&str>) -> Result<PythonInterpreter, EnvironmentError> {
-    find_python_for_user(requested, None, None)
+    let (search_path, user) = (None, None);
+    find_python_for_user(requested, search_path, user)
 }
 
 /// Like `find_python`, but only among the interpreters that `user` can run. Root's own may be in a
@@ -105,7 +106,7 @@ impl EnvironmentCache {
     /// Exports the `uv.lock` in `folder` as a requirements list with versions and hashes. Local
     /// projects appear as `-e ./PATH`. Nothing in the directory is executed or modified.
     pub fn export_uv_lock(&self, folder: &Path) -> Result<String, EnvironmentError> {
-        let builder = self.host.build_user.as_ref();
+        let build_user = self.host.build_user.as_ref();
         let uv =
             self.host.find_program("uv").ok_or(EnvironmentError::NoUv { needed_by: "uv.lock" })?;
 
@@ -114,8 +115,8 @@ impl EnvironmentCache {
         // Ignore the project's configuration, which could make uv write to any directory on this
         // host.
         export.args(["--no-config", "--no-cache"]);
-        if let Some((builder, home)) = builder {
-            export.uid(builder.user.uid).gid(builder.user.gid).env("HOME", home);
+        if let Some((build_user, home)) = build_user {
+            export.uid(build_user.user.uid).gid(build_user.user.gid).env("HOME", home);
         }
 
         let output = export

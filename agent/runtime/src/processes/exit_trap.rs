@@ -8,10 +8,10 @@ use nix::sys::signal::Signal;
 
 use super::has_signal;
 
-/// Returns whether the process with this `status` is a `bash -c` with an `EXIT` trap, whose command
-/// sets no trap for `signal`.
+/// Returns whether a process is a `bash -c` with an `EXIT` trap, whose command sets no trap for
+/// `signal`. `status` is the text of its `/proc/PID/status`.
 pub(super) fn dies_of(pid: i32, status: &str, signal: Signal) -> bool {
-    // No script traps the virtual timer's signal by itself.
+    // No script traps the virtual timer's signal by itself, so catching it reveals an `EXIT` trap.
     if !has_signal(status, "SigCgt:", Signal::SIGVTALRM) {
         return false;
     }

@@ -37,7 +37,8 @@ impl StageProcess {
         let status = status(pid);
         let numeric_variable = |name: &&'static str| {
             let mut pairs = environment.split('\0').filter_map(|pair| pair.split_once('='));
-            Some((*name, pairs.find(|(key, _)| key == name)?.1.parse().ok()?))
+            let (_, value) = pairs.find(|(key, _)| key == name)?;
+            Some((*name, value.parse().ok()?))
         };
         let innermost = field(&status, "NSpid:").and_then(|pids| pids.rsplit('\t').next());
         let executable = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();

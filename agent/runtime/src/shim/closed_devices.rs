@@ -7,8 +7,8 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 
 use crate::spec::WorkerSpec;
 
-/// Returns the stage's variables, with [`WorkerSpec::env_if_closed`] applied if no process whose
-/// root directory is `root` can open a device in [`WorkerSpec::closed`].
+/// Returns the stage's variables, with [`WorkerSpec::env_if_devices_closed`] applied if no process
+/// whose root directory is `root` can open a device in [`WorkerSpec::closed_devices`].
 pub(crate) fn stage_variables<'a>(
     spec: &'a WorkerSpec,
     root: &Path,

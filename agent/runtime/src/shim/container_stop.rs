@@ -12,7 +12,7 @@ use crate::processes::{self, ProcessHandle};
 /// The processes that are being stopped in a worker's container.
 #[derive(Debug)]
 pub(super) struct ContainerProcesses {
-    uid: String,
+    worker_uid: String,
     /// The shim's start time. No process of its container is older.
     shim_started_ticks: u64,
     first: ProcessHandle,
@@ -29,20 +29,25 @@ impl ContainerProcesses {
     /// Returns `None` without signalling anything if there are no other processes, or if the first
     /// one handles SIGTERM and so manages them itself. The engine's client then delivers the
     /// signal.
-    pub(super) fn stop(uid: &str) -> Option<Self> {
+    pub(super) fn stop(worker_uid: &str) -> Option<Self> {
         let shim_started_ticks =
             processes::start_ticks(std::process::id().cast_signed()).unwrap_or(0);
-        let pids = processes::container_processes(uid, shim_started_ticks);
+        let pids = processes::container_processes(worker_uid, shim_started_ticks);
         let (first, others) = pids.split_first()?;
         if others.is_empty() || processes::handles_signal(*first, Signal::SIGTERM) {
             return None;
         }
 
         let is_init = processes::is_init(*first);
-        let first = processes::open_marked_process(first.as_raw(), uid)?;
+        let first = processes::open_marked_process(first.as_raw(), worker_uid)?;
         first.signal(Signal::SIGSTOP).ok()?;
-        let mut stopping =
-            Self { uid: uid.to_owned(), shim_started_ticks, first, is_init, others: Vec::new() };
+        let mut stopping = Self {
+            worker_uid: worker_uid.to_owned(),
+            shim_started_ticks,
+            first,
+            is_init,
+            others: Vec::new(),
+        };
         stopping.terminate_other_processes();
         Some(stopping)
     }
@@ -64,10 +69,11 @@ impl ContainerProcesses {
 
     /// Sends SIGTERM to all processes but the first. Returns `false` if there are none.
     fn terminate_other_processes(&mut self) -> bool {
-        let others =
-            processes::container_processes(&self.uid, self.shim_started_ticks).into_iter().skip(1);
+        let others = processes::container_processes(&self.worker_uid, self.shim_started_ticks)
+            .into_iter()
+            .skip(1);
         self.others = others
-            .filter_map(|pid| processes::open_marked_process(pid.as_raw(), &self.uid))
+            .filter_map(|pid| processes::open_marked_process(pid.as_raw(), &self.worker_uid))
             .collect();
         self.others.iter().for_each(terminate);
         !self.others.is_empty()

@@ -73,7 +73,7 @@ pub(super) struct ShimLoop<'a> {
     started_ms: u64,
     started_boottime_ms: u64,
     outputs: Vec<OutputPipe>,
-    /// The words of [`ExitStatus::isolation`].
+    /// The words of [`ExitStatus::isolation_report`].
     isolation_report: Vec<String>,
     start_error: Option<String>,
     /// The stage's main process.
@@ -83,7 +83,8 @@ pub(super) struct ShimLoop<'a> {
     /// Whether all of the stage's processes are gone.
     are_all_reaped: bool,
     reason: ExitReason,
-    deadline: Option<u64>,
+    /// When the stage is stopped, unless the agent renews its lease first.
+    lease_deadline: Option<u64>,
     /// When to apply the CPU weight. `None` if that is done, or if the stage is a container client.
     cpu_weight_at: Option<u64>,
     /// When the grace period ends, once the stage has been asked to stop.
@@ -130,7 +131,7 @@ impl<'a> ShimLoop<'a> {
             main_exit: None,
             are_all_reaped: false,
             reason: ExitReason::Exit,
-            deadline: spec.deadline_ms,
+            lease_deadline: spec.deadline_ms,
             cpu_weight_at: spec
                 .container_env
                 .is_empty()
@@ -152,7 +153,8 @@ impl<'a> ShimLoop<'a> {
         if self.is_container_client() {
             // Create the cgroup now, because the container enters it through a hook before it
             // starts.
-            cgroups.apply_cpu_weight(planned, limits, Vec::new, &mut self.isolation_report);
+            let no_processes = Vec::new;
+            cgroups.apply_cpu_weight(planned, limits, no_processes, &mut self.isolation_report);
         }
 
         let signals = match self.start_stage(single_threaded, &cgroups, buffer) {
@@ -165,7 +167,7 @@ impl<'a> ShimLoop<'a> {
         };
 
         let mut drain_until = None;
-        let mut reads = 0;
+        let mut drain_reads = 0;
         loop {
             let now = boottime_ms();
             self.control.bind_if_due(now);
@@ -177,11 +179,11 @@ impl<'a> ShimLoop<'a> {
                 [self.control.due_in(now), self.next_deadline_in(now), cpu_weight_in];
             if self.are_all_reaped || (self.main_exit.is_some() && !self.is_in_grace_period()) {
                 let until = *drain_until.get_or_insert(now + DRAIN_MS);
-                let is_drained = now >= until && reads >= DRAIN_READS_MIN;
+                let is_drained = now >= until && drain_reads >= DRAIN_READS_MIN;
                 if (self.outputs.is_empty() && self.are_all_reaped) || is_drained {
                     break;
                 }
-                reads += 1;
+                drain_reads += 1;
                 // The remaining processes were killed. Poll quickly, so that any that escaped are
                 // killed again.
                 let timeout_ms = if self.are_all_reaped { until.saturating_sub(now) } else { 1 };
@@ -226,7 +228,7 @@ impl<'a> ShimLoop<'a> {
             })
             .map_err(|error| format!("cannot wait for the stage: {error}"))?;
 
-        if self.deadline.is_some_and(|at| at <= boottime_ms()) {
+        if self.lease_deadline.is_some_and(|at| at <= boottime_ms()) {
             return Err("the lease expired before the stage started".into());
         }
 
@@ -339,6 +341,7 @@ impl<'a> ShimLoop<'a> {
                 }
                 Ok(Some(_)) => {}
                 Ok(None) => break,
+                // No child is left.
                 Err(_) => {
                     self.are_all_reaped = true;
                     return;
@@ -417,7 +420,7 @@ impl<'a> ShimLoop<'a> {
             match command {
                 ShimCommand::Ping => {}
                 ShimCommand::Stop { grace_ms } => self.stop(ExitReason::Stopped, grace_ms),
-                ShimCommand::Deadline { boottime_ms } => self.deadline = Some(boottime_ms),
+                ShimCommand::Deadline { boottime_ms } => self.lease_deadline = Some(boottime_ms),
                 ShimCommand::Signal(signal_number) => self.signal_group(signal_number),
             }
         }
@@ -489,7 +492,7 @@ impl<'a> ShimLoop<'a> {
             self.stop(ExitReason::Timeout, self.spec.grace_ms);
         }
         if self.kill_at.is_none()
-            && let Some(at) = self.deadline.filter(|at| *at <= now)
+            && let Some(at) = self.lease_deadline.filter(|at| *at <= now)
         {
             // If the machine was suspended, the grace period may have expired too.
             let grace_end = at.saturating_add(self.spec.grace_ms);
@@ -518,7 +521,7 @@ impl<'a> ShimLoop<'a> {
         let next = match self.kill_at {
             Some(at) if at <= now => return Some(KILL_RETRY_MS),
             Some(at) => Some(at),
-            None => [self.deadline, self.timeout_at()].into_iter().flatten().min(),
+            None => [self.lease_deadline, self.timeout_at()].into_iter().flatten().min(),
         };
         let interval_max =
             if self.stopping_container.is_some() { CONTAINER_POLL_MS } else { DEADLINE_POLL_MS };

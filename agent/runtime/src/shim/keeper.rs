@@ -72,8 +72,7 @@ impl LaunchRequest {
     }
 }
 
-/// The keeper's main loop: runs the worker `first_request`, and then the workers that arrive on the socket
-/// `socket`.
+/// The keeper's main loop: serves `first_request`, and then the requests that arrive on `socket`.
 ///
 /// Each worker gets a new shim: a stage may have altered the old shim's namespaces, and creating
 /// new ones is cheaper than proving them clean.
@@ -117,9 +116,9 @@ pub(crate) fn run_keeper(
         };
 
         let outcome = namespaces::run(single_threaded, isolation, &mut stack, shim);
-        // False if the shim was killed, after which the shared memory cannot be trusted.
-        let is_memory_intact = !matches!(outcome, Ok(false));
-        namespaces::reap_and_kill_leftovers(!is_memory_intact);
+        // After a shim was killed, the shared memory cannot be trusted.
+        let was_killed = outcome.as_ref().is_ok_and(|has_returned| !has_returned);
+        namespaces::reap_and_kill_leftovers(was_killed);
 
         let Some(received) = request.take() else { return };
         if let Err(error) = &outcome {
@@ -127,7 +126,7 @@ pub(crate) fn run_keeper(
         }
         // Exit after a worker with secrets. They are zeroed, but copies may remain and the next
         // worker may belong to another user.
-        if !is_memory_intact || (is_served && received.secrets.is_some()) {
+        if was_killed || (is_served && received.secrets.is_some()) {
             return;
         }
         if !is_served && outcome.is_ok() {

@@ -18,8 +18,8 @@ use crate::spec::WorkerSpec;
 const UNUSED: Option<&str> = None;
 
 /// Prepares new PID and mount namespaces for a stage. This mounts a new `/proc`, which would
-/// otherwise show the wrong processes or none. On failure, returns a status word for the missing
-/// feature.
+/// otherwise show the wrong processes or none. On failure, returns `no-FEATURE:REASON` for the
+/// isolation report.
 pub(super) fn prepare_stage_namespaces() -> Result<(), String> {
     // Slave propagation: later host mounts, such as automounts and new disks, still appear here,
     // while ours stay private.

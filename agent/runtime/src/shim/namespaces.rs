@@ -37,7 +37,7 @@ pub(super) enum NamespaceLevel {
 #[derive(Debug)]
 pub(super) struct ShimSetup {
     pub(super) level: NamespaceLevel,
-    /// Status words that explain why better isolation was unavailable.
+    /// Why better isolation was unavailable, as words for the exit status: `no-FEATURE:REASON`.
     pub(super) missing: Vec<String>,
     /// The shim's PID in the host's namespace.
     pub(super) pid: u32,
@@ -188,8 +188,8 @@ fn map_ids(uid: Uid, gid: Gid) -> io::Result<()> {
     // Only a dumpable process can write these files, and the zygote made us non-dumpable. During
     // these three writes we are dumpable, and so is the keeper, which shares our memory. Any
     // process of this user can then open our memory and the worker's secrets file, and keep them
-    // open. Against an attacker who waits for this moment, A29 therefore holds only where no user
-    // namespace is needed.
+    // open. Against an attacker who waits for this moment, secrets are therefore protected (A29)
+    // only where no user namespace is needed.
     prctl::set_dumpable(true)?;
     let mapped = std::fs::write("/proc/self/setgroups", "deny")
         .and_then(|()| std::fs::write("/proc/self/uid_map", format!("{uid} {uid} 1\n")))

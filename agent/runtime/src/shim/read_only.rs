@@ -70,7 +70,8 @@ pub fn with_read_only_paths<T: Send>(
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(UNUSED, "/", UNUSED, MsFlags::MS_REC | MsFlags::MS_SLAVE, UNUSED)?;
         let pairs: Vec<_> = paths.iter().map(|path| (path.clone(), path.clone())).collect();
-        mount_all(open(&pairs, None)).map(|()| work())
+        let fallback_user = None;
+        mount_all(open(&pairs, fallback_user)).map(|()| work())
     };
 
     std::thread::scope(|scope| {

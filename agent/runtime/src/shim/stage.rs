@@ -34,7 +34,7 @@ pub(crate) struct StageCommand<'a> {
 /// Problems encountered while spawning the stage.
 #[derive(Debug, Default)]
 pub(super) struct SpawnDiagnostics {
-    /// Status words for the cgroups that could not be entered.
+    /// One `no-CONTROLLER:REASON` for each cgroup that could not be entered.
     pub(super) isolation_report: Vec<String>,
     /// Why the stage could not be started. Its process then exits with 127.
     pub(super) start_error: Option<String>,
@@ -65,6 +65,7 @@ impl StageCommand<'_> {
         let spec = self.spec;
         let _ = nix::unistd::setsid();
 
+        // Writing `0` moves the writing process into the cgroup.
         for (controller, procs) in &self.procs_files {
             if let Err(error) = (&mut &*procs).write_all(b"0") {
                 report.push(format!(
@@ -118,6 +119,7 @@ impl StageCommand<'_> {
 
     /// Executes the stage's command. Returns only on failure, with the reason.
     pub(crate) fn exec(&mut self) -> String {
+        // `direct_argv` is the command without its shell, if it needs none.
         if !self.spec.direct_argv.is_empty() {
             // Set `PWD` as the shell would. If the direct exec fails, fall back to the shell, which
             // reports the error in its own way.

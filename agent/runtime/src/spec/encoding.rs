@@ -1,4 +1,6 @@
 //! Writes and reads the `spec` file, in the frozen format that the parent module describes.
+//!
+//! A shim skips unknown fields, unless their name starts with `!`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};

@@ -114,7 +114,7 @@ impl WorkerSpec {
     }
 }
 
-/// Checks that `uid` is usable as a file name and as the value of an environment variable.
+/// Checks that a worker's unique ID is usable as a file name and as the value of a variable.
 pub(crate) fn check_uid(uid: &str) -> Result<(), SpecError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     let is_valid =

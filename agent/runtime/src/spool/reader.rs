@@ -82,8 +82,9 @@ impl SpoolReader {
     pub fn poll_new(&mut self, limit: usize) -> Result<Vec<SpoolRecord>, SpoolError> {
         let mut records = Vec::new();
         let mut bytes = 0;
+        let is_final = false;
         while bytes < limit && !self.ended {
-            match self.next_record(false)? {
+            match self.next_record(is_final)? {
                 Some(record) => bytes += self.deliver(record, &mut records),
                 None => break,
             }
@@ -101,8 +102,9 @@ impl SpoolReader {
     ) -> Result<Vec<SpoolRecord>, SpoolError> {
         let mut records = Vec::new();
         let mut bytes = 0;
+        let is_final = true;
         while bytes < limit && !self.ended {
-            match self.next_record(true)? {
+            match self.next_record(is_final)? {
                 Some(record) => bytes += self.deliver(record, &mut records),
                 None => {
                     if let Some(end) = log_end.filter(|end| *end > self.next_offset) {
@@ -121,9 +123,9 @@ impl SpoolReader {
         Ok(records)
     }
 
-    /// Removes the segments that lie entirely before `sealed_offset`, once that output is sealed elsewhere.
-    /// Always keeps the newest segment, which the shim may be writing. Returns the bytes freed on
-    /// disk.
+    /// Removes the segments that lie entirely before `sealed_offset`, up to which the coordinator
+    /// has stored the output. Always keeps the newest segment, which the shim may be writing.
+    /// Returns the bytes freed on disk.
     pub fn prune(&self, sealed_offset: u64) -> Result<u64, SpoolError> {
         let starts = self.segment_starts()?;
         let mut freed = 0;
@@ -145,7 +147,7 @@ impl SpoolReader {
     }
 
     /// Appends `record` to `records`, trimming any part that was already returned, and advances the
-    /// offset.
+    /// offset. Returns the bytes that it counts against a poll's limit.
     fn deliver(&mut self, mut record: SpoolRecord, records: &mut Vec<SpoolRecord>) -> usize {
         self.last_ms = record.at_ms.max(self.last_ms);
         let end = record.end();
@@ -181,6 +183,7 @@ impl SpoolReader {
         size
     }
 
+    /// Advances to `end`, and returns the record that reports the skipped bytes as missing.
     fn cut_to(&mut self, end: u64) -> SpoolRecord {
         let (offset, len) = (self.next_offset, end - self.next_offset);
         let is_quota_cut = self
@@ -192,6 +195,7 @@ impl SpoolReader {
         SpoolRecord { offset, at_ms: self.last_ms, stream: OutputStream::Shim, body }
     }
 
+    /// Returns the start and end of the output that the shim dropped to stay within its quota.
     fn quota_cut(&self) -> Option<(u64, u64)> {
         let bytes = std::fs::read(self.dir.join(CUT_FILE)).ok()?;
         match parse(&bytes) {

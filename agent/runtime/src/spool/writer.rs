@@ -2,7 +2,8 @@
 //! full disk.
 //!
 //! Nothing here returns an error, because a stage must never stop when its log cannot be written.
-//! Output that cannot be written is counted, and recorded as a cut as soon as writes succeed again.
+//! Output that cannot be written is counted, and recorded as a cut (a gap of known size) as soon as
+//! writes succeed again. The quota keeps the head and the tail of the output, and cuts the middle.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -175,7 +176,8 @@ impl SpoolWriter {
 
         let payload = (end - from).to_le_bytes();
         let kind = RecordKind::Cut(CutReason::Quota);
-        let mut bytes = header(from, 0, OutputStream::Shim, kind, &payload).to_vec();
+        let no_timestamp = 0;
+        let mut bytes = header(from, no_timestamp, OutputStream::Shim, kind, &payload).to_vec();
         bytes.extend_from_slice(&payload);
 
         let mut options = OpenOptions::new();

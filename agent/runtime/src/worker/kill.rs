@@ -18,8 +18,9 @@ use crate::processes::{self, ProcessHandle};
 const REASON_FILE: &str = "killed";
 
 impl WorkerDir {
-    /// Kills a running worker's shim. The kernel or the keeper then kills the stage's processes,
-    /// and once they are gone the worker counts as lost. `reason` is recorded for [`Self::kill_reason`].
+    /// Kills a running worker's shim. The kernel or the shim's parent then kills the stage's
+    /// processes, and once they are gone the worker counts as lost. `reason` is recorded for
+    /// [`Self::kill_reason`].
     ///
     /// Returns `false` without signalling anything if the worker is not running, or if its shim
     /// cannot be identified with certainty.
@@ -51,7 +52,7 @@ impl WorkerDir {
         }
     }
 
-    /// Returns why [`Self::kill`] was called. Meaningful only if the shim is dead or
+    /// Returns why [`Self::kill_shim`] was called. Meaningful only if the shim is dead or
     /// [dying](Self::is_dying), because the caller may have crashed after recording the reason but
     /// before the kill.
     pub fn kill_reason(&self) -> Option<String> {

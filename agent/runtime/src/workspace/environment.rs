@@ -112,7 +112,7 @@ impl Workspace {
             set("RUNYARD_FENCING_TOKEN", token.to_string().into());
         }
         for (name, value) in stage.gang.iter().flat_map(GangEnv::variables) {
-            // The operator knows the host's networks better.
+            // An interface that the operator has set for NCCL on the host wins over ours.
             if name != NCCL_INTERFACE || stage.host.iter().all(|(host_name, _)| host_name != name) {
                 set(name, value.into());
             }

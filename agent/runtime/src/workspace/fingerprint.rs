@@ -22,13 +22,14 @@ pub struct WorkspaceFingerprint(Vec<InodeFingerprint>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct InodeFingerprint {
-    inode: (u64, u64),
+    device_and_inode: (u64, u64),
     mode: u32,
     owner: (u32, u32),
     links: u64,
     size: u64,
-    modified: (i64, i64),
-    changed: (i64, i64),
+    /// Seconds and nanoseconds, like `ctime`.
+    mtime: (i64, i64),
+    ctime: (i64, i64),
 }
 
 impl Workspace {
@@ -57,13 +58,13 @@ impl Workspace {
 impl InodeFingerprint {
     fn from_metadata(meta: &std::fs::Metadata) -> Self {
         Self {
-            inode: (meta.dev(), meta.ino()),
+            device_and_inode: (meta.dev(), meta.ino()),
             mode: meta.mode(),
             owner: (meta.uid(), meta.gid()),
             links: meta.nlink(),
             size: meta.size(),
-            modified: (meta.mtime(), meta.mtime_nsec()),
-            changed: (meta.ctime(), meta.ctime_nsec()),
+            mtime: (meta.mtime(), meta.mtime_nsec()),
+            ctime: (meta.ctime(), meta.ctime_nsec()),
         }
     }
 }
@@ -74,13 +75,13 @@ impl WorkspaceFingerprint {
     pub fn has_stable_timestamps(&self, now: SystemTime) -> bool {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         self.0.iter().all(|fingerprint| {
-            let (seconds, nanos) = fingerprint.changed;
-            let changed = Duration::new(
+            let (seconds, nanos) = fingerprint.ctime;
+            let ctime = Duration::new(
                 u64::try_from(seconds).unwrap_or(0),
                 u32::try_from(nanos).unwrap_or(0),
             );
             // If the clock was set back, this is false, because nothing can be concluded.
-            changed + TIMESTAMP_GRANULARITY <= now
+            ctime + TIMESTAMP_GRANULARITY <= now
         })
     }
 }

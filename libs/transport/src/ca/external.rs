@@ -123,7 +123,8 @@ impl Ca {
         ca.issuers = issuers.collect();
 
         ca.check_issuer_name()?;
-        verify_server_trusted(&ca, &ca.issue_server(&[], now)?, now).map_err(|source| {
+        let no_hosts = &[];
+        verify_server_trusted(&ca, &ca.issue_server(no_hosts, now)?, now).map_err(|source| {
             ExternalCaError::Untrusted {
                 subject: subject(&ca.certificate),
                 source: Box::new(source),
@@ -134,7 +135,8 @@ impl Ca {
 
     /// Checks that the issuer name in issued certificates is byte for byte the CA's subject name.
     fn check_issuer_name(&self) -> Result<(), ExternalCaError> {
-        let leaf = self.issue_server(&[], SystemTime::now())?;
+        let no_hosts = &[];
+        let leaf = self.issue_server(no_hosts, SystemTime::now())?;
         let leaf = parse(&leaf.chain[0])?;
         let ca = parse(&self.certificate)?;
         if leaf.issuer().as_raw() == ca.subject().as_raw() {
@@ -177,7 +179,8 @@ fn verify_server_against_anchor(
     let now = UnixTime::since_unix_epoch(since_epoch(now));
     let (leaf, intermediates) =
         server.chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-    verifier.verify_server_cert(leaf, intermediates, &name, &[], now).map(drop)
+    let no_ocsp_response = &[];
+    verifier.verify_server_cert(leaf, intermediates, &name, no_ocsp_response, now).map(drop)
 }
 
 fn read_key(text: &str) -> Result<KeyPair, ExternalCaError> {

@@ -14,7 +14,7 @@ use crate::token::UserToken;
 pub struct AuthInterceptor {
     header: Option<MetadataValue<Ascii>>,
     allows_stale_reads: bool,
-    key: Option<RequestKey>,
+    idempotency_key: Option<RequestKey>,
 }
 
 impl fmt::Debug for AuthInterceptor {
@@ -37,7 +37,7 @@ impl AuthInterceptor {
     /// Creates an interceptor that sends no token, so that agents and unauthenticated users can use
     /// the same client type.
     pub fn none() -> Self {
-        Self { header: None, allows_stale_reads: false, key: None }
+        Self { header: None, allows_stale_reads: false, idempotency_key: None }
     }
 
     /// Allows stale reads, so that requests are served even when there is no leader.
@@ -50,7 +50,7 @@ impl AuthInterceptor {
     /// executed once.
     #[must_use]
     pub fn with_idempotency_key(self) -> Self {
-        Self { key: Some(RequestKey::generate()), ..self }
+        Self { idempotency_key: Some(RequestKey::generate()), ..self }
     }
 }
 
@@ -62,8 +62,8 @@ impl Interceptor for AuthInterceptor {
         if self.allows_stale_reads {
             request.metadata_mut().insert("runyard-stale", MetadataValue::from_static("1"));
         }
-        if let Some(key) = &self.key {
-            key.write(request.metadata_mut());
+        if let Some(idempotency_key) = &self.idempotency_key {
+            idempotency_key.write(request.metadata_mut());
         }
         Ok(request)
     }

@@ -113,7 +113,8 @@ pub(super) struct Dialer {
     /// indexes stay stable.
     pub(super) addresses: Arc<RwLock<Vec<DialAddress>>>,
     /// The TLS server names to request, never empty. The first is tried on all addresses, then the
-    /// next. If there is only one host to choose from, only the last name is used.
+    /// next. If there is only one host to choose from, only the last name is used. A coordinator
+    /// without a leader may refuse a user's first name, so that another one wins.
     pub(super) names: Vec<ServerName<'static>>,
     pub(super) config: Arc<ClientConfig>,
     /// Whether to use HTTP proxies. Coordinators connect to each other directly.

@@ -30,6 +30,7 @@ type FailoverProbe = Pin<Box<dyn Future<Output = bool> + Send>>;
 
 pub(super) struct FailoverConnection {
     stream: TlsStream<TcpStream>,
+    /// Coalesces small writes.
     cork: Cork,
     dialer: Arc<Dialer>,
     /// Index of the connection's address.

@@ -40,7 +40,9 @@ impl ClusterTarget {
     /// Creates a target without a client certificate, for a user or an agent that has not joined
     /// yet.
     pub fn user(addresses: &[String], trust: TrustAnchor) -> Result<Self, DialError> {
-        Self::new(addresses, &[ROAMING_SERVER_NAME, USER_SERVER_NAME], trust, None)
+        // The roaming name tells a coordinator that the client has others to try.
+        let client_cert = None;
+        Self::new(addresses, &[ROAMING_SERVER_NAME, USER_SERVER_NAME], trust, client_cert)
     }
 
     /// Creates a target that authenticates as the agent `identity`.
@@ -74,7 +76,8 @@ impl ClusterTarget {
             .iter()
             .map(|name| ServerName::try_from(*name).expect("a plain DNS name"))
             .collect();
-        let verifier = Arc::new(ClusterCertVerifier::new(trust, names == [PEER_SERVER_NAME]));
+        let is_peer = names == [PEER_SERVER_NAME];
+        let verifier = Arc::new(ClusterCertVerifier::new(trust, is_peer));
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(DialError::Identity)?
@@ -97,7 +100,7 @@ impl ClusterTarget {
             addresses: Arc::new(RwLock::new(addresses)),
             names: server_names,
             config: Arc::new(config),
-            uses_proxies: names != [PEER_SERVER_NAME],
+            uses_proxies: !is_peer,
             connect_timeout: limits::CONNECT_TIMEOUT,
             preferred: AtomicUsize::new(0),
             spare: Mutex::default(),
@@ -175,7 +178,10 @@ impl ClusterTarget {
     /// Returns a channel that connects on its first request. A connection failure fails that
     /// request with `Unavailable`.
     pub fn lazy(&self) -> Channel {
-        endpoint().connect_with_connector_lazy(connector(self.dialer.clone(), None))
+        endpoint().connect_with_connector_lazy(connector(
+            self.dialer.clone(),
+            /* initial_connection */ None,
+        ))
     }
 
     /// Returns a lazy channel for many responses that are read slowly or not at all. Other streams
@@ -183,17 +189,18 @@ impl ClusterTarget {
     pub fn lazy_for_slow_readers(&self, unread_streams: u32) -> Channel {
         let window =
             limits::STREAM_WINDOW_BYTES.saturating_mul(unread_streams).min(WINDOW_BYTES_MAX);
-        endpoint()
-            .initial_connection_window_size(window)
-            .connect_with_connector_lazy(connector(self.dialer.clone(), None))
+        endpoint().initial_connection_window_size(window).connect_with_connector_lazy(connector(
+            self.dialer.clone(),
+            /* initial_connection */ None,
+        ))
     }
 
     /// Returns a lazy channel for large messages, with a longer keepalive timeout because pings
     /// queue behind them. The caller must detect a dead peer by other means.
     pub fn lazy_for_long_messages(&self) -> Channel {
-        endpoint()
-            .keep_alive_timeout(limits::LONG_MESSAGE_TIMEOUT)
-            .connect_with_connector_lazy(connector(self.dialer.clone(), None))
+        endpoint().keep_alive_timeout(limits::LONG_MESSAGE_TIMEOUT).connect_with_connector_lazy(
+            connector(self.dialer.clone(), /* initial_connection */ None),
+        )
     }
 
     /// Returns a lazy channel for large responses that are not urgent. Its small flow-control
@@ -203,7 +210,10 @@ impl ClusterTarget {
             .initial_stream_window_size(limits::SLOW_LINK_WINDOW_BYTES)
             .initial_connection_window_size(limits::SLOW_LINK_WINDOW_BYTES)
             .max_frame_size(limits::SLOW_LINK_FRAME_BYTES_MAX)
-            .connect_with_connector_lazy(connector(self.dialer.clone(), None))
+            .connect_with_connector_lazy(connector(
+                self.dialer.clone(),
+                /* initial_connection */ None,
+            ))
     }
 }
 
@@ -227,7 +237,8 @@ pub async fn fetch_ca(
     pin: CaPin,
 ) -> Result<CertificateDer<'static>, DialError> {
     let stream = ClusterTarget::user(addresses, TrustAnchor::Pin(pin))?.dial().await?;
-    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let (_, tls_session) = stream.get_ref();
+    let chain = tls_session.peer_certificates().unwrap_or_default();
     let ca = pin.find(chain).expect("the handshake verified the pin against this chain");
     Ok(ca.clone().into_owned())
 }

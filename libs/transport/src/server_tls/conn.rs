@@ -64,6 +64,7 @@ impl ConnectInfo {
 /// A TLS connection that has completed its handshake.
 pub struct TlsConn {
     stream: Box<TlsStream<TcpStream>>,
+    /// Coalesces small writes.
     cork: Cork,
     info: ConnectInfo,
     /// Set until the client has sent enough bytes to start a request.
@@ -88,7 +89,8 @@ impl fmt::Debug for TlsConn {
 
 impl TlsConn {
     pub(super) fn new(stream: TlsStream<TcpStream>, peer_addr: SocketAddr) -> io::Result<Self> {
-        let (identity, not_after_ms) = match stream.get_ref().1.peer_certificates() {
+        let (_, tls_session) = stream.get_ref();
+        let (identity, not_after_ms) = match tls_session.peer_certificates() {
             Some([leaf, ..]) => {
                 let identity = identity_of(leaf, UnixTime::now())?;
                 (

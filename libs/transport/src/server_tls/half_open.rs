@@ -83,7 +83,8 @@ impl HandshakeLimiter {
             }
         }
 
-        let order = (false, table.next_sequence);
+        let has_client_hello = false;
+        let order = (has_client_hello, table.next_sequence);
         table.next_sequence += 1;
         let evicted = CancellationToken::new();
         let handshake =
@@ -125,7 +126,8 @@ impl HandshakePermit {
         let mut table = self.limiter.lock();
         // The handshake may have been evicted in the meantime.
         if let Some(handshake) = table.by_eviction_order.remove(&self.order) {
-            self.order.0 = true;
+            let (has_client_hello, _) = &mut self.order;
+            *has_client_hello = true;
             table.by_eviction_order.insert(self.order, handshake);
         }
     }
