@@ -22,7 +22,7 @@ use crate::read_model::query::EventQueryResult;
 /// How long to wait for the read model, which indexes a run shortly after it is archived.
 const INDEXING_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Minimum length of a UID prefix that identifies a run.
+/// Minimum length of a prefix of a run's unique ID (UID) that identifies the run.
 const UID_LETTERS_MIN: usize = 4;
 
 /// Returns a handle to the replicated state for a request about `target`, such as
@@ -166,13 +166,14 @@ async fn load_by_uid(
 }
 
 /// Returns a handle whose views include the archived run `name`, without its replicas. Fails with
-/// `Unavailable` instead of waiting for a bucket; a later call then succeeds.
+/// `Unavailable` instead of waiting for a download from object storage; a later call then succeeds.
 pub async fn load_run_without_waiting(
     ctx: &HistoryContext,
     project: &ProjectName,
     name: &RunName,
 ) -> Result<ReplicatedState, Status> {
-    let run = read_run(ctx, project, name, false).await?;
+    let may_wait = false;
+    let run = read_run(ctx, project, name, may_wait).await?;
     with_overlay(ctx, project, Some(run), Vec::new()).await
 }
 
@@ -181,7 +182,8 @@ async fn load_by_name(
     project: ProjectName,
     name: RunName,
 ) -> Result<ReplicatedState, Status> {
-    let (run, tasks) = read_run(ctx, &project, &name, true).await?;
+    let may_wait = true;
+    let (run, tasks) = read_run(ctx, &project, &name, may_wait).await?;
     let revisions = replicas::revisions_created_by(&run, tasks.iter());
     with_overlay(ctx, &project, Some((run, tasks)), revisions).await
 }

@@ -1,4 +1,4 @@
-//! Tells a run that a decision ended from one that crashed or that a user cancelled.
+//! Distinguishes a run that was rejected or superseded from one that crashed or was cancelled.
 
 use runyard_pipeline::StageKind;
 use runyard_state::entity::{GateDecision, Run, RunState, Task, TaskState};
@@ -36,7 +36,7 @@ pub(crate) fn run_outcome<'a>(
     }
 }
 
-/// Returns whether a newer release made this deploy task skip, or kept this gate's alias.
+/// Returns whether a newer release made this deploy task skip, or kept this gate from promoting.
 pub fn is_overtaken(task: &Task) -> bool {
     task.state == TaskState::Skipped && task.reason.starts_with("superseded: ")
         || task.gate.as_ref().is_some_and(|gate| gate.not_promoted.is_some())

@@ -91,7 +91,8 @@ impl<'a> NamedTask<'a> {
 }
 
 /// Returns the tasks that stand for a run, by stage. A sweep is represented by its best trial so
-/// far, under the stage's name. A gate's evaluations of the champion say nothing about this run.
+/// far, under the stage's name. Auxiliary stages, such as a gate's evaluation of the champion, are
+/// left out because they say nothing about this run.
 pub fn representative_tasks<'a>(
     run: &Run,
     tasks: impl IntoIterator<Item = &'a Task>,
@@ -126,10 +127,10 @@ fn best_trial<'a>(run: &Run, stage: &StageName, tasks: &[&'a Task]) -> Option<&'
         let value = task.result.metrics.get(&metric.name).filter(|value| value.is_finite())?;
         is_complete.then_some((metric.loss(*value), *task))
     });
-    losses.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, task)| task)
+    losses.min_by(|(a_loss, _), (b_loss, _)| a_loss.total_cmp(b_loss)).map(|(_, task)| task)
 }
 
-/// Returns the attempt that produced a cached task's result, which only its reason records.
+/// Returns the attempt that produced a cached task's result: the last word of its `cache_reason`.
 pub fn producing_attempt(task: &Task) -> Option<AttemptKey> {
     if !task.cached {
         return None;
@@ -144,6 +145,7 @@ pub struct RunValues {
     pub params: ValuesByName<String>,
     pub metrics: ValuesByName<f64>,
     /// The tasks whose MLflow parameters belong here: the name of each, and the task that ran.
+    #[serde(rename = "sources")]
     pub sources: Vec<(String, TaskKey)>,
 }
 
@@ -216,6 +218,7 @@ impl RunValues {
 
     /// Lists the last values by the keys that users see.
     pub fn metrics_by_key(&self) -> impl Iterator<Item = (Cow<'_, str>, &f64)> {
+        // Equal metrics of different tasks are still listed separately.
         self.metrics.by_key(|_, _| false)
     }
 }
@@ -224,7 +227,7 @@ impl RunValues {
 fn keep_extremes(values: &mut Vec<(String, f64)>) {
     let nan = values.iter().find(|(_, value)| value.is_nan()).cloned();
     values.retain(|(_, value)| !value.is_nan());
-    values.sort_by(|a, b| a.1.total_cmp(&b.1));
+    values.sort_by(|(_, a), (_, b)| a.total_cmp(b));
     if values.len() > 2 {
         values.drain(1..values.len() - 1);
     }

@@ -78,7 +78,8 @@ pub enum CacheAccess {
     Refused,
 }
 
-/// Decides whether `run` may restore a result for `stage`. Release 0.2.0 recorded no `code`.
+/// Decides whether `run` may restore a cached result for `stage`. `code` is the code that made the
+/// result, or `None` if release 0.2.0 cached it.
 pub fn cache_access(
     state: &State,
     run: &Run,
@@ -113,6 +114,7 @@ fn leads_to_version(run: &Run, stage: &Stage) -> bool {
     let versioning_stages = run.pipeline.stages.iter().filter(makes_version);
     let versioning_stages: BTreeSet<_> =
         versioning_stages.map(|stage| stage.name.clone()).collect();
+    // The `lenders` of stages are the upstream stages whose results they use.
     versioning_stages.contains(&stage.name)
         || run.pipeline.lenders(&versioning_stages).contains(&stage.name)
 }

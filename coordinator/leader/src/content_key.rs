@@ -22,7 +22,7 @@ const KEY_VERSION: u32 = 1;
 const FILE_PREFIX: &str = "file ";
 const DIRECTORY_PREFIX: &str = "files in ";
 /// Maximum number of files listed individually to explain a cache miss. Even compressed, this many
-/// take up most of the size limit of an action object.
+/// take up most of the size limit of a cache entry in the blob store.
 const FILES_MAX: usize = 15_000;
 
 /// All components of a cache key, by human-readable name.
@@ -36,9 +36,12 @@ impl CacheKeyInputs {
 
     /// Returns the fingerprint that these components record for a mount input.
     pub fn mount_fingerprint(&self, input: &ResolvedInput) -> Option<Digest> {
-        let ResolvedSource::Mount { path, digest, .. } = &input.source else { return None };
+        let ResolvedSource::Mount { path, digest: by_content, .. } = &input.source else {
+            return None;
+        };
         let component = self.0.get(&format!("input {}", input.name))?;
-        let fingerprint = component.strip_prefix(&mount_value_prefix(path, *digest, &input.at))?;
+        let fingerprint =
+            component.strip_prefix(&mount_value_prefix(path, *by_content, &input.at))?;
         Digest::parse(fingerprint).ok()
     }
 
@@ -137,7 +140,7 @@ pub fn code_files_in_listing(
 ) -> BTreeMap<String, String> {
     let patterns = &stage.code;
     let requirements = stage_spec::python_environment(stage).map(|python| python.requirements_path);
-    // `uv.toml` selects package indexes. Version 1 keeps the keys that it has without the file.
+    // `uv.toml` selects package indexes. Version 1 pipelines omit it, so their keys stay valid.
     let reads_uv_settings = pipeline_version >= 2
         && requirements.as_ref().is_some_and(|requirements_path| !requirements_path.is_empty());
 
@@ -171,8 +174,8 @@ pub fn code_files_in_listing(
 /// Returns whether the file at `path` may affect the Python environment: it is the requirements
 /// file at `requirements_path`, or a file that this may include.
 ///
-/// This goes by name only, because a plan has no file contents. A false positive causes an extra
-/// run, whereas a false negative would restore a result from a different environment.
+/// This goes by name only, because `runyard plan` sends no file contents. A false positive causes
+/// an extra run, whereas a false negative would restore a result from a different environment.
 fn may_affect_requirements(requirements_path: &str, path: &str) -> bool {
     let folder_len = |path: &str| path.rfind('/').map_or(0, |slash| slash + 1);
     let (folder, name) = path.split_at(folder_len(path));
@@ -225,7 +228,7 @@ pub fn components(
 ) -> CacheKeyInputs {
     let mut components = BTreeMap::new();
     components.insert("the command".to_owned(), stage_spec::command(run, stage, task));
-    // What release 0.1.0 lacks is a component only where it is used, so that its keys stay valid.
+    // Features newer than release 0.1.0 add a component only where used, so old keys stay valid.
     if run.pipeline.version > 1 {
         components
             .insert("the pipeline file's version".to_owned(), run.pipeline.version.to_string());
@@ -263,10 +266,10 @@ pub fn components(
                 continue;
             }
             ResolvedSource::Tree(root) => format!("{root} at {:?}", input.at),
-            ResolvedSource::Mount { path, digest, fingerprint: found } => {
-                let fingerprint = found
+            ResolvedSource::Mount { path, digest: by_content, fingerprint } => {
+                let fingerprint = fingerprint
                     .map_or_else(|| UNKNOWN_FINGERPRINT.to_owned(), |digest| digest.to_string());
-                mount_value_prefix(path, *digest, &input.at) + &fingerprint
+                mount_value_prefix(path, *by_content, &input.at) + &fingerprint
             }
         };
 

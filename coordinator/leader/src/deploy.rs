@@ -45,14 +45,14 @@ pub fn deployment_commands(
     let mut commands = Vec::new();
     let mut next_check_ms = None;
     for key in state.active.iter() {
-        match unless_unavailable(|| start_deploy_stage(read_text, snapshots, state, key)) {
+        match unless_unavailable(|| deploy_stage_command(read_text, snapshots, state, key)) {
             Some(command) => commands.extend(command),
             None => next_check_ms = Some(STORE_RETRY_MS),
         }
     }
 
     for deployment in state.deployments.values() {
-        commands.extend(follow_alias(state, deployment));
+        commands.extend(follow_alias_command(state, deployment));
         for revision in deployment.live_revisions() {
             let (command, wait_ms) = next_command(soft_state, now.0, state, deployment, revision);
             commands.extend(command);
@@ -74,10 +74,11 @@ pub fn deployment_commands(
     (commands, next_check_ms)
 }
 
-/// Creates a revision if a user has moved the deployment's alias: a copy of the serving revision
-/// with the model version that the alias now points to.
-fn follow_alias(state: &State, deployment: &Deployment) -> Option<Command> {
-    if state.blocking_rollout(deployment, None).is_some()
+/// Returns the command that creates a revision after a user has moved the deployment's alias: a
+/// copy of the serving revision with the model version that the alias now points to.
+fn follow_alias_command(state: &State, deployment: &Deployment) -> Option<Command> {
+    let releasing_run = None;
+    if state.blocking_rollout(deployment, releasing_run).is_some()
         || state.awaited_follow_request(deployment).is_some()
     {
         return None;
@@ -88,7 +89,7 @@ fn follow_alias(state: &State, deployment: &Deployment) -> Option<Command> {
     let version =
         state.model(&deployment.project, &serving.spec.model)?.version(alias_move.version)?;
 
-    // A restarted revision has no steps, but the next model must take those of the original.
+    // A restarted revision has no rollout steps, but the next model must take the original's.
     let original = if deployment.is_restart(serving) {
         let mut specs = deployment.current_revisions().iter().rev().map(|revision| &revision.spec);
         specs.find(|spec| !spec.steps().is_empty() && spec.for_restart() == serving.spec)
@@ -118,7 +119,7 @@ fn follow_alias(state: &State, deployment: &Deployment) -> Option<Command> {
 }
 
 /// Returns the command that creates the revision that a deploy stage requests.
-fn start_deploy_stage(
+fn deploy_stage_command(
     read_text: ReadText<'_>,
     snapshots: &dyn CodeSnapshots,
     state: &State,
@@ -171,6 +172,7 @@ fn check_gateways(state: &State, spec: &RevisionSpec) -> Result<(), String> {
 
     routes::check_gateways_support(state, "this deployment's settings")?;
     for url in routes::gateways(state).filter_map(|node| node.gateway_url()) {
+        // The URL has the form `scheme://host:port`.
         let gateway_host = url.split(['/', ':']).nth(3).unwrap_or_default().to_lowercase();
         if spec.options.traffic.hosts.contains(&gateway_host) {
             return Err(format!(

@@ -9,7 +9,7 @@ use runyard_types::Protocol;
 
 use crate::routes;
 
-/// Returns `RUNYARD_DEPLOYMENT_NAME`, the URL, for each deployment that the task follows.
+/// Returns `RUNYARD_DEPLOYMENT_<NAME>`, the URL, for each deploy stage upstream of the task.
 pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(String, String)> {
     let Some(stage) = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str())) else {
         return Vec::new();
@@ -39,8 +39,8 @@ pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(S
     state.staged_revisions(run, stage).into_iter().filter_map(variable).collect()
 }
 
-/// Returns `RUNYARD_REVISION_NAME` for each deployment that the stage follows. They are part of its
-/// content key, so that a smoke test is not restored from a run that tested another revision.
+/// Returns `RUNYARD_REVISION_<NAME>` for each deploy stage upstream of `stage`. They are part of its
+/// cache key, so that a smoke test is not restored from a run that tested another revision.
 pub fn revision_variables(state: &State, run: &Run, stage: &Stage) -> BTreeMap<String, String> {
     let mut revisions = state.staged_revisions(run, stage);
     revisions.sort_by_key(|(_, _, revision)| revision.number);

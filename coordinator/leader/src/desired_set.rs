@@ -1,5 +1,5 @@
 //! Derives a node's desired set from the state: the workers to run, the workers to stop, and the
-//! gateway routes.
+//! gateway routes. A *tombstone* tells the agent to stop a worker.
 
 use std::collections::BTreeSet;
 
@@ -83,7 +83,7 @@ pub(crate) fn desired_set(
 /// the node. They are sent once others have finished. Workers that were already sent or have
 /// started are always included.
 ///
-/// Updates `sent_workers` to the workers in the set, and returns the number omitted.
+/// Updates `sent_workers` to the set's (project, worker key) pairs, and returns the number omitted.
 pub(crate) fn limit_to_size(
     set: &mut wire::DesiredSet,
     sent_workers: &mut BTreeSet<(String, String)>,
@@ -251,14 +251,14 @@ fn stage_spec(
             };
             match &input.source {
                 ResolvedSource::Tree(root) => message.root = root.to_string(),
-                ResolvedSource::Mount { path, digest, fingerprint: found } => {
+                ResolvedSource::Mount { path, digest: by_content, fingerprint } => {
                     message.mount.clone_from(path);
-                    message.mount_content = *digest;
+                    message.mount_content = *by_content;
                     if input.from.starts_with("dataset://") {
                         message.version.clone_from(&input.from);
                     }
                     message.mount_digest =
-                        found.map_or_else(String::new, |fingerprint| fingerprint.to_string());
+                        fingerprint.map_or_else(String::new, |fingerprint| fingerprint.to_string());
                 }
                 ResolvedSource::Image(image) => {
                     spec.image = image.to_string();
@@ -335,6 +335,7 @@ fn checkpoints(
     let resume_from = attempt.progress.as_ref().and_then(|progress| progress.from.as_ref());
     if !has_started && let Some(checkpoint) = resume_from.and_then(|id| task.checkpoint(id)) {
         message.step.clone_from(&checkpoint.step);
+        // A checkpoint has one tree per rank. The agent expects this worker's own last.
         let other_ranks = checkpoint.parts.iter().filter(|(rank, _)| **rank != key.rank);
         let parts = other_ranks.map(|(_, part)| part).chain(checkpoint.parts.get(&key.rank));
         message.roots = parts.map(|part| part.root.to_string()).collect();

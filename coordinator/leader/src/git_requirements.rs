@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::ChunkSource as _;
-use runyard_pipeline::git_requirements::{find, without_credentials};
+use runyard_pipeline::git_requirements::{find as find_unpinned, without_credentials};
 use runyard_pipeline::{Pipeline, PythonSource, Stage, StageKind};
 use runyard_proto::v1::CodeFile;
 use runyard_state::State;
@@ -54,7 +54,7 @@ pub fn commit_in_run<'a>(state: &'a State, run: &'a Run, requirement: &str) -> O
 /// Returns the `URL@REF` keys of the stage's unpinned git requirements in the snapshot `files`.
 ///
 /// # Errors
-/// Fails if a requirements file is not in the store, as may be the case for a plan.
+/// Fails if a requirements file is not in the store, as may be the case for `runyard plan`.
 pub fn unpinned_in_snapshot(
     store: &BlobStore,
     project: &ProjectName,
@@ -128,6 +128,7 @@ fn unpinned_in_stage(
     // pip resolves project paths against its working directory, which conda sets to the file's.
     let base = if is_conda { folder_of(&path) } else { "" };
 
+    // Each file's path, with the extras requested from it.
     let mut pending_files = vec![(resolve_path("", &path), BTreeSet::new())];
     let mut seen = BTreeSet::new();
     let mut keys = BTreeSet::new();
@@ -143,7 +144,8 @@ fn unpinned_in_stage(
 
         let folder = folder_of(&path);
         let mut base = base;
-        if is_conda && seen.len() == 1 {
+        let is_first_file = seen.len() == 1;
+        if is_conda && is_first_file {
             text = conda::pip_requirements(&text);
         } else if path.rsplit('/').next() == Some("pyproject.toml") {
             let workspace = workspaces.workspace_containing(folder, read);
@@ -152,7 +154,7 @@ fn unpinned_in_stage(
         }
 
         let text = text.replace("\\\r\n", "").replace("\\\n", "");
-        keys.extend(find(&text));
+        keys.extend(find_unpinned(&text));
         pending_files.extend(text.lines().filter_map(|line| referenced_file(line, folder, base)));
     }
     keys

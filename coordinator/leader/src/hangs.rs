@@ -1,7 +1,7 @@
 //! Decides when an attempt hangs, what is to blame, and what happens next.
 //!
 //! Agents report whether each worker makes progress. Once none does, the server collects the
-//! [`HangEvidence`] and proposes the result of [`conclude`].
+//! [`HangEvidence`] and proposes the result of [`record_hang_command`].
 
 mod diagnosis;
 mod links;

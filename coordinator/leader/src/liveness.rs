@@ -19,7 +19,7 @@ pub const RESET_MS: u64 = 1_600;
 const READY_AGAIN_MS: u64 = 2_000;
 /// Attempts at least this old get a longer timeout before they are declared lost.
 const OLD_ATTEMPT_MS: u64 = 3_600_000;
-const OLD_LOST_AFTER_MS: u64 = 1_800_000;
+const OLD_ATTEMPT_LOST_AFTER_MS: u64 = 1_800_000;
 /// Timeout for all workers of a gang to be prepared.
 const GANG_PREPARE_MS_MAX: u64 = 1_800_000;
 /// Number of a deployment's newest revisions whose gateway statistics are retained after they end.
@@ -126,6 +126,7 @@ pub fn unapplied_reports<'a>(
                 report.phase == Phase::Released as i32 && worker.phase != WorkerPhase::Released;
             let has_advanced =
                 worker.wedged.is_none() && ingest::implied_step(&report, worker.phase).is_some();
+            // `struck` describes a fault of one of the worker's devices.
             let has_device_fault =
                 !report.struck.is_empty() && attempt.outcome.is_none() && attempt.stop.is_none();
             let has_new_checkpoint =
@@ -276,7 +277,7 @@ fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<
     };
 
     let age = attempt.allocation_time(state.clock, state.clock.elapsed).0;
-    let default = if age < OLD_ATTEMPT_MS { timeouts.lost_ms() } else { OLD_LOST_AFTER_MS };
+    let default = if age < OLD_ATTEMPT_MS { timeouts.lost_ms() } else { OLD_ATTEMPT_LOST_AFTER_MS };
     Some(stage_limit.map_or(default, |limit| limit.0))
 }
 
@@ -404,7 +405,7 @@ mod tests {
     #[test]
     fn f27_attempt_is_lost_after_two_minutes_or_thirty_if_over_an_hour_old() {
         for (old_ms, limit_ms) in
-            [(OLD_ATTEMPT_MS - 2 * LOST_MS, LOST_MS), (OLD_ATTEMPT_MS, OLD_LOST_AFTER_MS)]
+            [(OLD_ATTEMPT_MS - 2 * LOST_MS, LOST_MS), (OLD_ATTEMPT_MS, OLD_ATTEMPT_LOST_AFTER_MS)]
         {
             let mut env = StateFixture::new();
             env.state.version = STATE_VERSION;

@@ -1,4 +1,5 @@
-//! Decides which worker logs are incomplete or can be closed, and builds the command that finalizes a segment.
+//! Decides which worker logs are incomplete or can be closed, and validates an agent's request to
+//! seal (finalize) a log segment.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -47,8 +48,8 @@ pub fn workers_with_incomplete_logs(
         .filter(|(_, _, worker)| has_open_log(worker))
 }
 
-/// Returns whether a worker is released with an incomplete log. If a worker still has a process or
-/// is in the desired set, its agent closes the log, either then or once the worker leaves the set.
+/// Returns whether a worker has released its resources but has an incomplete log. Until the worker
+/// is released, closing the log is left to its agent.
 fn has_open_log(worker: &Worker) -> bool {
     worker.phase == WorkerPhase::Released && !worker.log.complete
 }

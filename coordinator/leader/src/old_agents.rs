@@ -53,8 +53,8 @@ pub fn refuse_unstarted_workers(set: &mut wire::DesiredSet, capabilities: AgentC
     }
 }
 
-/// Removes what an agent of release 0.1.0 would mishandle: it would serve a deployment with keys to
-/// every client, and fail a stage for variables that it does not know.
+/// Removes what an agent of release 0.1.0 would mishandle: it would serve a deployment that requires
+/// API keys to every client, and fail a stage for variables that it does not know.
 pub fn hide_serving_features(set: &mut wire::DesiredSet, capabilities: AgentCapabilities) {
     if capabilities.new_pipelines {
         return;

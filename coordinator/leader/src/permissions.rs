@@ -9,7 +9,7 @@ use runyard_state::entity::{Role, Run};
 /// # Errors
 /// Returns a message that says what the owner lacks and how to proceed.
 pub fn check_owner_may_submit(state: &State, run: &Run) -> Result<(), String> {
-    // At this state version, another user could not take over the run.
+    // Older state versions skip the check, because no other user could take over a refused run.
     if !state.records_retrying_user() {
         return Ok(());
     }

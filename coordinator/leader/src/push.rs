@@ -29,7 +29,7 @@ const DRAIN_POLL_MS: u64 = 100;
 pub struct PushState {
     sent_fingerprint: Option<Vec<u8>>,
     last_inputs: Option<DesiredSetInputs>,
-    /// The workers that the node has been sent.
+    /// The workers that the node has been sent, as (project, worker key).
     sent_workers: BTreeSet<(String, String)>,
     drains: ReplicaDrains,
     /// When to check again for a delayed update: one that only removes workers, or a replica's stop.
@@ -57,7 +57,7 @@ impl PushState {
         let only_removes =
             current_and_last.is_some_and(|(inputs, before)| inputs.only_removes_workers(before));
         if only_removes && *self.recheck_at_ms.get_or_insert(now_ms + REMOVAL_DELAY_MS) > now_ms {
-            // Check again at the next state change or at `held_ms`.
+            // Check again at the next state change or at `recheck_at_ms`.
             return None;
         }
 
@@ -116,8 +116,8 @@ impl DesiredSetInputs {
     }
 
     /// Returns whether the set built from these inputs adds no workers to the one built from
-    /// `before`, and has nothing that awaits an update: no stop and no gang worker. A prefetched
-    /// worker needs no update in order to start.
+    /// `before`, and has nothing that awaits an update: no stop and no gang worker. A worker that
+    /// was placed in advance, to follow a running one, needs no update in order to start.
     fn only_removes_workers(&self, before: &Self) -> bool {
         let (Some(node), Some(node_before)) = (self.nodes.first(), before.nodes.first()) else {
             return false;

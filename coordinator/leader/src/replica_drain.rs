@@ -1,7 +1,7 @@
 //! Delays the stop of a replica until no gateway has a request on it.
 //!
 //! A stop request takes the replica out of the routes at once. Its agent would send SIGTERM at the
-//! same moment, so the tombstone is withheld until the gateways have caught up.
+//! same moment, so the tombstone (the order to stop) is withheld until the gateways have caught up.
 
 use std::collections::BTreeMap;
 
@@ -39,6 +39,7 @@ impl ReplicaDrains {
             let deadline = previous_deadlines.get(key).copied().unwrap_or(new_deadline);
             let is_draining = now_ms < deadline && is_in_use(soft_state, state, &address);
 
+            // A deadline of 0 has passed, so a stop that was sent is never withheld again.
             self.0.insert(key.clone(), if is_draining { deadline } else { 0 });
             if is_draining {
                 let project = key.attempt.task.project.as_str();
@@ -67,6 +68,8 @@ fn stopping_replica(state: &State, key: &WorkerKey) -> Option<(String, u64)> {
     Some((routes::replica_address(state, attempt)?, spec.drain.0))
 }
 
+/// Returns whether a gateway may still have requests on the replica at `address`.
+///
 /// A gateway that is cut off keeps its last routes, so its last report counts until it is lost. A
 /// new leader first lets the gateways report. Those of release 0.1.0 never do.
 fn is_in_use(soft_state: &LeaderSoftState, state: &State, address: &str) -> bool {

@@ -15,8 +15,8 @@ use crate::preparation::restore_recorded_results;
 use crate::stage_spec::visible_params;
 use crate::sweep::summarize_sweep;
 
-/// Returns `run` reduced to the stages that led to `version`, the output of `task`, with all that
-/// the run had resolved fixed to what it was.
+/// Returns `run` reduced to the stages that led to `version`, the output of `task`. Images, git
+/// commits, inputs and trials are pinned to those that `run` used.
 ///
 /// # Errors
 /// Returns a message if the record does not say what the run used.
@@ -84,8 +84,8 @@ pub fn reproducing_run(
     Ok(rerun)
 }
 
-/// Returns a pipeline of `producer` and the stages whose results it used. Their conditions held, so they
-/// are dropped.
+/// Returns a pipeline of `producer` and its `lenders`, the stages whose results it used. Their
+/// `if:` conditions held in `run`, so they are dropped.
 fn needed_stages(run: &Run, producer: &StageName) -> Pipeline {
     let mut pipeline =
         Pipeline { concurrency: None, notify: Vec::new(), ..(*run.pipeline).clone() };

@@ -42,8 +42,8 @@ pub fn task_readiness(
     }
 
     let env = TaskEnv { state, run, stage, task };
-    // A reference task belongs to its gate and a trial to its sweep, which have already checked the
-    // skip conditions.
+    // A variant (an evaluation repeated with a gate's reference model) belongs to its gate, and a
+    // trial to its sweep. These have already checked the skip conditions.
     if task.variant.is_none()
         && task.trial().is_none()
         && let Some(reason) = skip_reason(run, stage, &env)?
@@ -206,8 +206,8 @@ fn resolve_inputs(
                 );
                 return Err((Cause::Failure, reason));
             }
-            Source::Mount { path, digest } => {
-                ResolvedSource::Mount { path: path.clone(), digest: *digest, fingerprint: None }
+            Source::Mount { path, digest: by_content } => {
+                ResolvedSource::Mount { path: path.clone(), digest: *by_content, fingerprint: None }
             }
             Source::Model(model) => {
                 let pinned = run.pin_for(&stage.name, &input.source);

@@ -83,7 +83,7 @@ impl ArchiveBatch {
 }
 
 /// Returns the next batch to archive. Returns `None` if the state is within its limits, or if only
-/// projects in `stuck_projects` have anything to archive.
+/// `stuck_projects`, whose archives cannot be written at present, have anything to archive.
 pub fn next_archive_batch(
     state: &State,
     stuck_projects: &BTreeSet<ProjectName>,
@@ -113,9 +113,12 @@ pub fn next_archive_batch(
     replicas.retain(|replica| *replica.project() == project);
 
     let archive = state.archives.get(&project).cloned().unwrap_or_default();
-    let (index, position) = archive.events_to;
+    let (log_index, position_in_entry) = archive.events_to;
     // Take all pending events, because a run's events must be archived before the run or with it.
-    let events = state.events.range((index, position.saturating_add(1))..).map(|(_, event)| event);
+    let events = state
+        .events
+        .range((log_index, position_in_entry.saturating_add(1))..)
+        .map(|(_, event)| event);
     let mut events: Vec<_> =
         events.filter(|event| event.archive_project() == project).cloned().collect();
     let events_to = events.last().map_or(archive.events_to, |event| event.number);
@@ -128,13 +131,13 @@ pub fn next_archive_batch(
     let runs: Vec<(Arc<Run>, Vec<Arc<Task>>)> =
         project_runs.map(|run| (Arc::clone(run), state.tasks_of(run).cloned().collect())).collect();
     let names: Vec<RunName> = runs.iter().map(|(run, _)| run.name.clone()).collect();
-    let copies = state.archived_runs_digest(&project, &names);
+    let runs_digest = state.archived_runs_digest(&project, &names);
     let supports_rewrite = state.supports_replica_archive_and_run_delete();
     Some(ArchiveBatch {
         project,
         archive,
         runs,
-        runs_digest: copies,
+        runs_digest,
         events,
         events_to,
         replicas,

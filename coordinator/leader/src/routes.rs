@@ -15,7 +15,7 @@ pub fn gateways(state: &State) -> impl Iterator<Item = &Node> {
     nodes.filter(|node| !node.gateway.is_empty() && node.liveness != Liveness::Lost)
 }
 
-/// Checks that no gateway is of release 0.1.0, which would ignore keys and serving options.
+/// Checks that no gateway is of release 0.1.0, which would ignore API keys and serving options.
 ///
 /// # Errors
 /// Names such a gateway, and says that it is too old for `feature`.
@@ -59,7 +59,9 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
             .live_revisions()
             .map(|revision| route_revision(state, deployment, revision))
             .collect(),
+        // The highest revision number that has been rolled back.
         latch: deployment.latch,
+        // The revision that gets the traffic if the gateway rolls back.
         serving: deployment.fallback().unwrap_or(0),
         drain_ms: serving.map_or(0, |revision| revision.spec.drain.0),
         requires_key: deployment.keys.is_some(),

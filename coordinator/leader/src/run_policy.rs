@@ -15,8 +15,9 @@ const GROUP_BYTES_MAX: usize = 1_000;
 
 /// Returns the concurrency groups of the run that `submit` creates.
 ///
-/// A release run always queues in its release line, whatever the file says. A pull request's run
-/// replaces the older ones unless the file has `concurrency:`, which a fork's file cannot set.
+/// A run of a release ref always queues behind the earlier runs of its release line, whatever the
+/// pipeline file says. A pull request's run replaces the older ones unless the file has
+/// `concurrency:`, which a fork's file cannot set.
 ///
 /// # Errors
 /// Returns a message if the group's template has no value.

@@ -7,6 +7,7 @@ use tonic::Status;
 use crate::soft_state::RevisionKey;
 
 /// Checks that a cluster at `generation`, whose log ends at index `last_index`, may control the node.
+/// Each restore from a backup starts a new generation.
 ///
 /// # Errors
 /// Fails if the node has acted on a later generation or log index than this cluster has.

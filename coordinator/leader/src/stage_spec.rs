@@ -17,7 +17,8 @@ use crate::preparation::credential_names;
 /// A parameter that some stages reference (in their command, variables, arguments or condition)
 /// goes only to those stages and to stages whose code reads it, so that changing it does not
 /// invalidate the other stages' cached results. A parameter that no stage references could be read
-/// by any script, and goes to all stages. A reproduction lists all receivers in `readers`.
+/// by any script, and goes to all stages. A run that reproduces a version has no such parameters:
+/// it lists every stage that receives one.
 pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String> {
     run.params
         .iter()

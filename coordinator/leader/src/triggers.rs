@@ -12,7 +12,7 @@ const RUN_COMMAND: [&str; 2] = ["/runyard", "run"];
 /// Minimum length of an abbreviated commit ID in that comment. A fork's author could compute a
 /// commit that shares a shorter prefix with the reviewed one.
 const COMMIT_PREFIX_MIN: usize = 12;
-/// How late a firing may be handled before it counts as missed.
+/// How late a schedule's firing may be handled before it counts as missed.
 const MISSED_AFTER_MS: u64 = 5 * 60_000;
 
 /// Checks a pattern for release refs. Without `refs/`, it names branches.

@@ -1,4 +1,7 @@
 //! Decides which agents upgrade next, and evaluates the outcome.
+//!
+//! A node is first *asked* to upgrade, by a numbered *order*. It then *settles*: it must stay
+//! healthy for a while before the next batch starts.
 
 #[cfg(test)]
 mod tests;
@@ -141,6 +144,8 @@ fn next_batch<'a>(
     state: &'a State,
     upgrade: &'a Upgrade,
 ) -> Vec<(&'a NodeName, UpgradeStep)> {
+    // Devices that are already unhealthy do not keep a node from upgrading.
+    let reason_to_defer = |node: &Node| unhealthy_reason(node, u32::MAX);
     let waiting = upgrade.nodes.iter().filter(|(_, node)| **node == NodeUpgrade::Waiting);
     let mut ready = Vec::new();
     let mut deferred = Vec::new();
@@ -156,11 +161,11 @@ fn next_batch<'a>(
                 "its agent does not accept remote upgrades (it is too old, or they are disabled); run \
                  `runyard agent upgrade` on the host".into(),
             )),
-            Some(_) if unhealthy_reason(node, u32::MAX).is_none() => ready.push((name, UpgradeStep::Ask)),
+            Some(_) if reason_to_defer(node).is_none() => ready.push((name, UpgradeStep::Ask)),
             // Give the agents time to find a new leader first.
             None if soft_state.age_ms() < RECONNECT_TIMEOUT_MS && node.liveness == Liveness::Ready => return skipped,
             _ => {
-                let reason = unhealthy_reason(node, u32::MAX).unwrap_or_else(|| "its agent is not connected".into());
+                let reason = reason_to_defer(node).unwrap_or_else(|| "its agent is not connected".into());
                 deferred.push(skip(format!("{reason}; upgrade it when it is healthy")));
             }
         }

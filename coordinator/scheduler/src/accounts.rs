@@ -9,22 +9,23 @@ use crate::{
     Account, AccountShare, AccountUsage, Availability, ClusterSnapshot, Demand, ResourceShare,
 };
 
-/// Indexes the pairs of figures below: tasks with GPUs are ordered by GPU use, others by CPU use.
+/// Indexes into the two-element arrays that hold one figure per resource. Tasks with GPUs are
+/// ordered by GPU use, others by CPU use.
 pub(crate) const GPU: usize = 0;
 pub(crate) const CPU: usize = 1;
 
 /// An allocation counts as if it had already lasted this long, so that the order reacts to a
 /// placement at once.
 const HORIZON_MAX_MS: u64 = 3_600_000;
-/// In a fleet with little history the horizon is this fraction of the history, which it would
-/// otherwise drown.
+/// In a fleet with little usage history, the horizon is the history divided by this number. A
+/// longer one would make current allocations outweigh all past use.
 const HORIZONS_IN_HISTORY: u64 = 16;
 /// A user who queues a task after holding nothing for this long is a newcomer.
 const ABSENCE_MS: u64 = 600_000;
 /// A user who has waited and held nothing for this long is a newcomer too.
 const DEBT_MAX_MS: u64 = 24 * 3_600_000;
 
-/// The coarse position of a user's next task in its class. Usage orders the tasks of one rank.
+/// The coarse position of a user's next task in its priority class. Usage orders tasks of one rank.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FairRank {
     /// The user is a newcomer or far below the share, and goes first whatever was used earlier.
@@ -340,6 +341,7 @@ fn free_capacity(cluster: &ClusterSnapshot) -> [u64; 2] {
 /// Divides `total` between claims, each an amount and a weight. No claim gets more than its amount,
 /// and what it leaves goes to the others by weight (max-min fairness).
 fn divide(mut total: u64, claims: &[(u64, u32)]) -> Vec<u64> {
+    // Sort by amount per weight, compared without dividing.
     let mut order: Vec<usize> = (0..claims.len()).collect();
     let cross_product = |a: usize, b: usize| u128::from(claims[a].0) * u128::from(claims[b].1);
     order.sort_by(|&a, &b| cross_product(a, b).cmp(&cross_product(b, a)));

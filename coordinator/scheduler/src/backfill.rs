@@ -13,7 +13,9 @@ use crate::{Demand, PreemptionBehavior, ReleaseTime, RunningAllocation, SharingS
 
 /// The resources that are reserved for one waiting demand during a pass.
 pub(crate) struct ResourceHold {
+    /// The queue index of the waiting demand.
     pub(crate) demand: usize,
+    /// The index of its [`DemandClass`].
     pub(crate) class: usize,
     pub(crate) nodes: Vec<NodeHold>,
     /// The time by which the work in the demand's way will have ended or can be preempted. `None`
@@ -55,7 +57,7 @@ impl ResourceHold {
         let can_preempt = match (&reserved.key.parent, later.interruption) {
             _ if !reserved.lends_reservation => false,
             (_, PreemptionBehavior::Forbidden) => false,
-            // Replicas preempt only the low class.
+            // Replicas preempt only tasks of low priority.
             (Parent::Revision { .. }, _) => later.priority < 0,
             (Parent::Stage { .. }, PreemptionBehavior::Resumes) => true,
             (Parent::Stage { .. }, PreemptionBehavior::Restarts) => {
@@ -95,6 +97,7 @@ impl NodeHold {
     ) -> Self {
         let node = &view.nodes[node_index];
         let mut devices: Vec<_> = usable_devices(view, node_index, class).collect();
+        // Prefer the devices that lack the least, then the fullest, then the smallest.
         devices.sort_by_key(|(_, device)| {
             (class.part_of(device).saturating_sub(device.free()), device.free(), device.memory)
         });
@@ -104,12 +107,9 @@ impl NodeHold {
 
         // The workers that free the missing devices also free CPU and memory. Whichever they are,
         // that much need not be withheld.
-        let lacking_devices = class.device_count.saturating_sub(count_devices_with_capacity(
-            view,
-            node_index,
-            class,
-            |_| 0,
-        ));
+        let nothing_released = |_| 0;
+        let free_devices = count_devices_with_capacity(view, node_index, class, nothing_released);
+        let lacking_devices = class.device_count.saturating_sub(free_devices);
         let running = workers_on(view, sharing, node_index).iter();
         let running = running
             .filter(|worker| !matches!(worker.release, ReleaseTime::Never | ReleaseTime::OnDemand));

@@ -21,6 +21,7 @@ pub(crate) struct DemandShape<'a> {
     device_memory_min: Option<u64>,
     device_memory_max: Option<u64>,
     models: &'a [String],
+    /// Whether `models` must match whole words of a device's model name.
     whole_words: bool,
     share: Option<GpuShare>,
     mig: Option<&'a str>,

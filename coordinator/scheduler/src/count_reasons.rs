@@ -17,9 +17,11 @@ const EXAMPLES_MAX: usize = 3;
 /// Accumulates the nodes that are blocked for one reason.
 #[derive(Default)]
 struct BlockedNodes {
+    /// The largest amount of the lacking resource on any of the nodes.
     available: u64,
     nodes: usize,
     examples: Vec<NodeName>,
+    /// The holders of that resource; or why devices are withheld; or the existing MIG profiles.
     holders: BTreeSet<String>,
     /// The largest free part of a shared device, if a request for whole devices waits for one.
     part: Option<u32>,
@@ -220,6 +222,7 @@ fn to_wait_reason(
             WaitReason::MaintenanceTooSoon { expected_ms: demand.expected_ms }
         }
         Blocker::EndsTooSoon => WaitReason::EndsTooSoon { max_duration_ms: demand.max_duration_ms },
+        // These are the numbers that `order_and_amount` gives to each `Availability`.
         Blocker::NotOpen => match order {
             8 => WaitReason::Draining { reason: detail.to_owned() },
             9 => WaitReason::Unreachable,

@@ -42,15 +42,15 @@ pub struct Demand {
     /// The task's expected duration, or 0 if it can be interrupted at any time. The task is not
     /// placed on a node whose maintenance window starts sooner.
     pub expected_ms: u64,
-    /// The longest time from placement to release, or `None` if unknown. Unlike `lasts_ms`, it
-    /// decides only whether the task may use reserved resources.
+    /// The longest time from placement to release, or `None` if unknown. Unlike `max_duration_ms`,
+    /// it decides only whether the task may use reserved resources.
     pub time_limit_ms: Option<u64>,
     pub interruption: PreemptionBehavior,
     /// Whether the task is a sweep trial, which runs beyond its owner's share only on idle GPUs.
     pub is_trial: bool,
     /// Whether preemptible work may use the resources that are reserved for this demand.
     pub lends_reservation: bool,
-    /// Whether such work has been placed. The demand then keeps its reservation.
+    /// Whether preemptible work runs on those resources. The demand then keeps its reservation.
     pub has_borrowers: bool,
     /// Nodes that are being or have been freed for this demand by preemption. They are never
     /// reserved for another demand.
@@ -111,7 +111,7 @@ impl Demand {
 /// Options for a scheduling pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PassOptions {
-    /// The time of the pass, on the same clock as [`Demand::since_ms`].
+    /// The time of the pass, on the same clock as [`Demand::ready_since_ms`].
     pub now_ms: u64,
     /// How long a demand waits before it may get a second reservation, beside the one that the
     /// first waiting demand gets at once.

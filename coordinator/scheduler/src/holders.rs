@@ -82,8 +82,10 @@ pub(crate) fn add_holders(
         }
         Some(Blocker::MigProfile) => {
             let instances = node.devices.iter().filter(|device| device.is_mig_instance);
-            let profiles =
-                instances.filter_map(|device| mig_profile(pass.view.kinds[device.kind].0));
+            let profiles = instances.filter_map(|device| {
+                let (model, _) = pass.view.kinds[device.kind];
+                mig_profile(model)
+            });
             profiles.for_each(|profile| add(&profile));
         }
         Some(Blocker::CpuBusy(_) | Blocker::MemoryBusy(_)) => {

@@ -24,7 +24,9 @@ use crate::view::{ClusterView, NodeState};
 struct NodeShape {
     /// The wholly free devices in thousandths or, if there are none, the largest free part of one.
     gpu_capacity: u64,
+    /// The total and the free amount.
     cpu: (u64, u64),
+    /// The total and the free amount.
     memory: (u64, u64),
     networks: Vec<usize>,
     has_containers: bool,
@@ -69,7 +71,8 @@ impl NodeShape {
 #[derive(Default)]
 struct NodeGroup {
     node_indexes: BTreeSet<usize>,
-    /// The fragments of each of the nodes. The typical workload does not change during a pass.
+    /// The GPU capacity of each of the nodes that the typical workload could not use. That workload
+    /// does not change during a pass.
     fragments: OnceCell<i64>,
 }
 

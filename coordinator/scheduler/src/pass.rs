@@ -1,5 +1,9 @@
 //! The scheduling pass: takes the demands in fair order, and places them or reserves resources for
 //! them.
+//!
+//! A `demand: usize` is an index into the queue, and a `class: usize` the index of a class of
+//! equivalent demands. A *hold* is a reservation as the pass keeps it. A *lasting* one carries over
+//! to the next pass, where its demand is tried first.
 
 mod reservations;
 

@@ -16,7 +16,7 @@ pub struct SchedulingPlan {
     /// The reservations of the first waiting demands, and of demands whose preemption is in
     /// progress.
     pub reservations: Vec<Reservation>,
-    /// The input for [`crate::SharingSnapshot::memory`] in the next pass.
+    /// The input for [`crate::SharingSnapshot::queue_memory`] in the next pass.
     pub memory: QueueMemory,
 }
 
@@ -43,7 +43,7 @@ pub struct WaitingDemand {
     /// The position among the waiting demands, starting at 1.
     pub position: usize,
     /// Why the demand waits, given the state of the nodes after this pass. Each node is counted
-    /// once. Empty unless [`crate::PassOptions::reasons`] is set.
+    /// once. Empty unless [`crate::PassOptions::computes_wait_reasons`] is set.
     pub reasons: Arc<[ReasonCount]>,
 }
 

@@ -78,7 +78,8 @@ pub(crate) fn fits(view: &ClusterView<'_>, node_index: usize, class: &DemandClas
     }
 
     let mut is_unblocked = true;
-    for_each_blocker(view, node_index, class, node.first_hold > 0, |_| {
+    let is_reserved = node.first_hold > 0;
+    for_each_blocker(view, node_index, class, is_reserved, |_| {
         is_unblocked = false;
         false
     });

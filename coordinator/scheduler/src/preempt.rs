@@ -1,9 +1,9 @@
 //! Preemption: chooses running attempts to evict for a demand that cannot be placed otherwise.
 //!
-//! A demand may preempt work of a lower class, work that borrowed its reserved resources, and, if
-//! its owner is below their share, the trials that others run beyond theirs. Victims are the
-//! attempts that lose the least work. Gangs are preempted whole, and no more attempts are preempted
-//! than the demand needs.
+//! A demand may preempt work of a lower priority class, work that borrowed its reserved resources,
+//! and, if its owner is below their fair share, the sweep trials that others run beyond theirs.
+//! Victims are the attempts that lose the least work. Gangs are preempted whole, and no more attempts
+//! are preempted than the demand needs.
 
 mod planner;
 
@@ -173,6 +173,7 @@ fn reserved_ahead(
     satisfied: &BTreeSet<usize>,
 ) -> BTreeMap<usize, NodeAccess> {
     let resource = |demand: usize| pass.accounts.charges[demand].resource;
+    // Each array holds an amount of CPU and one of memory.
     let add = |sum: &mut [u64; 2], amounts: [u64; 2]| {
         *sum = [0, 1].map(|i| sum[i].saturating_add(amounts[i]));
     };

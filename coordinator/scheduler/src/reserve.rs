@@ -67,6 +67,7 @@ impl ReservationSearch<'_, '_> {
     /// therefore moves a bounded number of times, and backfill does not drive it away.
     pub(crate) fn nodes(&self, is_allowed: impl Fn(usize) -> bool) -> Option<Vec<(usize, u64)>> {
         let Self { view, class, .. } = *self;
+        // Sorts by shortfall. On a tie, the nodes of the previous pass go first.
         let rank = |node_index: usize| {
             let mut lent = NodeResources::default();
             if self.lender.is_some() {
@@ -98,7 +99,8 @@ impl ReservationSearch<'_, '_> {
         // counts on its end only as a last resort.
         let gang = gang_beside(&[ReleaseTime::Never, ReleaseTime::OnDemand])
             .or_else(|| gang_beside(&[ReleaseTime::Never]))?;
-        Some(gang.into_iter().map(|node_index| (node_index, rank(node_index).0)).collect())
+        let gang = gang.into_iter().map(rank);
+        Some(gang.map(|(shortfall, _, node_index)| (node_index, shortfall)).collect())
     }
 
     /// Returns whether a worker fits once all work has ended whose release time is not in `kinds`.
@@ -166,10 +168,11 @@ pub(crate) fn workers_on<'s>(
     sharing.workers.get(view.nodes[node_index].name).map_or(&[], Vec::as_slice)
 }
 
-/// Returns whether at most running work keeps a worker of `class` off the node.
+/// Returns whether a worker of `class` fits on the node, now or once running work has ended.
 pub(crate) fn is_only_busy(view: &ClusterView<'_>, node_index: usize, class: &DemandClass) -> bool {
+    let holds_ahead = 0;
     // Persistent blockers come first.
-    first_blocker(view, node_index, class, 0).is_none_or(|blocker| blocker.is_transient())
+    first_blocker(view, node_index, class, holds_ahead).is_none_or(|blocker| blocker.is_transient())
 }
 
 /// Returns the node's devices that a worker of `class` could use once they are free, by index.

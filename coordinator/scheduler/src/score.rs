@@ -24,7 +24,7 @@ const FRAGMENT_WEIGHT: i64 = 64;
 /// a device would outweigh downloading all inputs.
 const FRAGMENT_WEIGHT_WITH_INPUTS: i64 = 4;
 /// Having all inputs cached offsets half a node of free capacity.
-const BYTES_WEIGHT: i64 = 500;
+const LOCALITY_WEIGHT: i64 = 500;
 /// Keeps tasks that need no devices off nodes that have some, unless no other node fits.
 const DEVICE_NODE_PENALTY: i64 = 2_000;
 
@@ -55,7 +55,8 @@ pub(crate) fn cost_from(
     let mut packing = 0;
     for device_index in choose_devices(view, node_index, class) {
         let device = &node.devices[device_index];
-        free.devices[device_index].1 -= class.part_of(device);
+        let (_, free_thousandths) = &mut free.devices[device_index];
+        *free_thousandths -= class.part_of(device);
         if class.is_share() && device.used == 0 {
             packing = OPEN_DEVICE_PENALTY;
         }
@@ -74,7 +75,7 @@ pub(crate) fn cost_from(
 
     let most_cached = class.cached_bytes.values().copied().max().unwrap_or(0);
     let cached_here = class.cached_bytes.get(&node_index).copied().unwrap_or(0);
-    let locality = thousandths(cached_here, most_cached) * BYTES_WEIGHT / 1_000;
+    let locality = thousandths(cached_here, most_cached) * LOCALITY_WEIGHT / 1_000;
 
     let weight = if most_cached == 0 { FRAGMENT_WEIGHT } else { FRAGMENT_WEIGHT_WITH_INPUTS };
     packing + weight * (workload.fragments(&free) - fragments_before) / 1_000 + leftover - locality

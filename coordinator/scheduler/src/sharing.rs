@@ -17,7 +17,7 @@ pub struct SharingSnapshot {
     pub usage: BTreeMap<Account, AccountUsage>,
     /// The workers that hold resources on each node.
     pub workers: BTreeMap<NodeName, Vec<RunningAllocation>>,
-    /// The previous pass's [`crate::SchedulingPlan::memory`].
+    /// The previous pass's [`crate::SchedulingPlan::queue_memory`].
     pub memory: QueueMemory,
 }
 

@@ -155,6 +155,7 @@ struct SuggestionFinder<'f, 'p> {
     class: &'f DemandClass,
     demand: &'f Demand,
     resources: &'f Resources,
+    /// The number of reservations for demands that are ahead in the queue.
     holds_ahead: usize,
 }
 
@@ -233,7 +234,8 @@ impl SuggestionFinder<'_, '_> {
             .filter(|device| {
                 device.free() >= any_model.part_of(device) && !self.class.models[device.kind]
             })
-            .map(|device| view.kinds[device.kind].0)
+            .map(|device| view.kinds[device.kind])
+            .map(|(model, _)| model)
             .collect();
         Some(SuggestedChange::AcceptModels {
             models: models.into_iter().map(str::to_owned).collect(),
@@ -243,8 +245,9 @@ impl SuggestionFinder<'_, '_> {
     /// Returns whether the gang would fit if nothing were reserved. A reservation may leave enough
     /// for it, which only a pass can tell.
     fn fits_unreserved(&self, class: &DemandClass) -> bool {
+        let holds_ahead = 0;
         self.find_gang(class, |node_index| {
-            blockers(&self.pass.view, node_index, class, 0).is_empty()
+            blockers(&self.pass.view, node_index, class, holds_ahead).is_empty()
         })
         .is_some()
     }

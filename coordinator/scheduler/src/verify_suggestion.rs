@@ -27,6 +27,7 @@ pub(crate) fn starts_after_change(
         SuggestedChange::Timeout { to } => {
             let limit = time_limit_ms(*to);
             (demand.time_limit_ms, demand.max_duration_ms) = (Some(limit), Some(limit));
+            // 0 means that the task can be interrupted at any time, which a timeout does not change.
             if demand.expected_ms > 0 {
                 demand.expected_ms = limit;
             }

@@ -20,7 +20,7 @@ pub(crate) struct ClusterView<'a> {
     /// The model and versions of each distinct kind of device. `DeviceState::kind` indexes this
     /// list. Devices of one kind also have equal memory, and are all MIG instances or none.
     pub(crate) kinds: Vec<(&'a str, &'a DeviceVersions)>,
-    /// One device of each kind, in the order of `kinds`.
+    /// One device of each kind, in the order of `device_kinds`.
     pub(crate) kind_examples: Vec<&'a Device>,
     pub(crate) running: &'a [RunningWorkers],
     /// The distinct host attributes. `NodeState::host_kind` indexes this list.

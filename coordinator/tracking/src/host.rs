@@ -1,4 +1,4 @@
-//! What the store needs from the replicated state.
+//! What the MLflow tracking store needs from the replicated state.
 
 use futures::future::BoxFuture;
 use runyard_types::{AttemptKey, Digest, ProjectName, RunName};
@@ -6,7 +6,7 @@ use runyard_types::{AttemptKey, Digest, ProjectName, RunName};
 use crate::entity::TrackedRunStatus;
 use crate::error::TrackingError;
 
-/// How an attempt ended, for the runs that it left running.
+/// How an attempt ended, for the MLflow runs that it left running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AttemptEnd {
     pub status: TrackedRunStatus,
@@ -16,7 +16,7 @@ pub struct AttemptEnd {
 
 /// The replicated state, as the store sees it. Only [`Self::commit`] may wait.
 pub trait TrackingHost: std::fmt::Debug + Send + Sync + 'static {
-    /// Returns the project's committed root. It reflects every `commit` that has succeeded.
+    /// Returns the root of the project's tracking tree. It reflects every successful `commit`.
     fn root(&self, project: &ProjectName) -> Option<Digest>;
 
     /// Replaces the project's root with `to`, if it still is `from`.

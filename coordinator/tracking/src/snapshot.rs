@@ -30,7 +30,7 @@ pub struct TrackingSnapshot {
     experiments_by_name: RedBlackTreeMapSync<String, Arc<Experiment>>,
     runs_by_pipeline_run: RedBlackTreeSetSync<(RunName, String)>,
     runs_by_parent: RedBlackTreeSetSync<(String, String)>,
-    /// The runs that have a `running_in`.
+    /// The IDs of the runs that a stage's attempt has started or resumed, and not ended.
     runs_in_attempts: RedBlackTreeSetSync<String>,
 }
 

@@ -32,14 +32,15 @@ impl<'a> Axis<'a> {
             values.len() > 2 && values.iter().all(|value| parse_finite(value).is_some());
         if is_ordered {
             let key = |value: &str| parse_finite(value).unwrap_or_default();
-            cells.sort_by(|a, b| key(a.0).total_cmp(&key(b.0)));
+            cells.sort_by(|(a, _), (b, _)| key(a).total_cmp(&key(b)));
         }
 
-        let total = cells.iter().map(|cell| cell.1).sum::<f64>();
+        // Replace each weight by the position at which the value's interval ends.
+        let total = cells.iter().map(|(_, weight)| weight).sum::<f64>();
         let mut sum = 0.0;
-        for cell in &mut cells {
-            sum += cell.1;
-            cell.1 = sum / total;
+        for (_, weight) in &mut cells {
+            sum += *weight;
+            *weight = sum / total;
         }
         Self { distribution, cells, is_ordered }
     }
@@ -49,7 +50,7 @@ impl<'a> Axis<'a> {
         let position = position.clamp(0.0, 1.0);
         match *self.distribution {
             Distribution::Values { .. } => {
-                self.cells.get(self.cell(position)).map_or("", |cell| cell.0).to_owned()
+                self.cells.get(self.cell(position)).map_or("", |&(value, _)| value).to_owned()
             }
             Distribution::Int { min, max } => {
                 let offset = (position * (max.abs_diff(min) as f64 + 1.0)) as u64;
@@ -75,7 +76,7 @@ impl<'a> Axis<'a> {
     pub(crate) fn position(&self, value: &str) -> Option<f64> {
         let position = match *self.distribution {
             Distribution::Values { .. } => {
-                let index = self.cells.iter().position(|cell| cell.0 == value)?;
+                let index = self.cells.iter().position(|&(listed, _)| listed == value)?;
                 let (start, end) = self.bounds(index);
                 start.midpoint(end)
             }
@@ -83,6 +84,7 @@ impl<'a> Axis<'a> {
                 (parse_finite(value)? - min as f64 + 0.5) / (max.abs_diff(min) as f64 + 1.0)
             }
             Distribution::Uniform { min, max, log, .. } => {
+                // Halved, because `max - min` could overflow.
                 let [min, max, value] =
                     [min, max, parse_finite(value)?].map(|x| scale(x, log) / 2.0);
                 (value - min) / (max - min)
@@ -114,12 +116,12 @@ impl<'a> Axis<'a> {
     }
 
     fn cell(&self, position: f64) -> usize {
-        let index = self.cells.partition_point(|cell| cell.1 <= position);
+        let index = self.cells.partition_point(|&(_, end)| end <= position);
         index.min(self.cells.len().saturating_sub(1))
     }
 
     fn bounds(&self, index: usize) -> (f64, f64) {
-        let end = |index: usize| self.cells.get(index).map_or(1.0, |cell| cell.1);
+        let end = |index: usize| self.cells.get(index).map_or(1.0, |&(_, end)| end);
         (index.checked_sub(1).map_or(0.0, end), end(index))
     }
 }
@@ -154,9 +156,10 @@ fn unscale(value: f64, log: bool) -> f64 {
     if log { value.exp() } else { value }
 }
 
-/// Formats a value within `min..=max`. A whole `step` gives an integer, which `int()` accepts.
+/// Formats a value within `min..=max`. A whole `step` gives an integer, for Python's `int()`.
 fn format_number(value: f64, step: Option<f64>, min: f64, max: f64) -> String {
     let round = |value: f64, digits: usize| format!("{value:.digits$e}").parse().unwrap_or(value);
+    // Adding 0.0 turns -0.0 into 0.0.
     let clamp = |value: f64| value.max(min).min(max) + 0.0;
     let Some(step) = step else {
         // Six digits are easier to read and copy, unless the range is too narrow for them.

@@ -1,4 +1,5 @@
-//! Decides whether a trial continues when it reaches a rung.
+//! Decides whether a trial continues when it reaches a *rung*: a training step at which trials are
+//! compared. Each rung is `eta` times the one before, and ASHA lets the best `1/eta` continue.
 
 use runyard_pipeline::{EarlyStop, EarlyStopKind};
 

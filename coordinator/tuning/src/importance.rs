@@ -35,7 +35,7 @@ pub fn importance(tune: &Tune, trials: &[Trial]) -> Vec<(Name, f64)> {
 
     // Tied trials share their mean rank. The ranks are centred on 0.
     let mut residuals = Vec::new();
-    for tied in ranked.chunk_by(|a, b| a.1 == b.1) {
+    for tied in ranked.chunk_by(|(_, a_key), (_, b_key)| a_key == b_key) {
         let rank = residuals.len() as f64 + (tied.len() as f64 - ranked.len() as f64) / 2.0;
         residuals.extend(std::iter::repeat_n(rank, tied.len()));
     }
@@ -62,7 +62,7 @@ pub fn importance(tune: &Tune, trials: &[Trial]) -> Vec<(Name, f64)> {
 
     let names = tune.parameters.iter().map(|parameter| parameter.name.clone());
     let mut shares: Vec<_> = names.zip(explained.iter().map(|part| part / total)).collect();
-    shares.sort_by(|a, b| b.1.total_cmp(&a.1));
+    shares.sort_by(|(_, a), (_, b)| b.total_cmp(a));
     shares
 }
 
@@ -89,11 +89,13 @@ fn bin_numbers(positions: &[Option<f64>], is_ordered: bool) -> Vec<usize> {
 fn refit(effect: &mut [f64], bins: &[usize], residuals: &mut [f64]) {
     let mut sums = vec![(0.0, 0.0); bins.iter().max().map_or(0, |last_bin| last_bin + 1)];
     for (bin, residual) in bins.iter().zip(residuals.iter()) {
-        sums[*bin] = (sums[*bin].0 + residual, sums[*bin].1 + 1.0);
+        let (sum, count) = sums[*bin];
+        sums[*bin] = (sum + residual, count + 1.0);
     }
 
     for ((effect, residual), bin) in effect.iter_mut().zip(residuals).zip(bins) {
-        let mean = sums[*bin].0 / sums[*bin].1;
+        let (sum, count) = sums[*bin];
+        let mean = sum / count;
         *effect += mean;
         *residual -= mean;
     }

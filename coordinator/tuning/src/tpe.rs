@@ -53,8 +53,9 @@ pub(crate) fn suggest(
         sigma: (0.6 * deviation(&good, axis)).max(2.0 / result_count),
         category_spread: 0.3 * (STARTUP_TRIALS as f64 / result_count).powf(0.3),
     };
-    let good_density = ParzenEstimator::new(&space.axes, &good, 0.5, bandwidth);
-    let bad_density = ParzenEstimator::new(&space.axes, &bad, 1.0, bandwidth);
+    let (good_prior_weight, bad_prior_weight) = (0.5, 1.0);
+    let good_density = ParzenEstimator::new(&space.axes, &good, good_prior_weight, bandwidth);
+    let bad_density = ParzenEstimator::new(&space.axes, &bad, bad_prior_weight, bandwidth);
 
     let draws = std::iter::repeat_with(|| {
         let positions = good_density.sample(rng);
@@ -64,7 +65,9 @@ pub(crate) fn suggest(
         let positions = space.positions(&point);
         (good_density.density(&positions) / bad_density.density(&positions), point)
     });
-    candidates.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, point)| point)
+    candidates
+        .max_by(|(a_ratio, _), (b_ratio, _)| a_ratio.total_cmp(b_ratio))
+        .map(|(_, point)| point)
 }
 
 /// Returns the weighted standard deviation of the trials' positions on an axis.

@@ -17,7 +17,7 @@ pub enum TrialOutcome {
     Complete {
         loss: f64,
     },
-    /// The trial was stopped early, at the rung with this index.
+    /// The trial was stopped early, at the rung (a step at which trials are compared) with this index.
     Stopped {
         rung: u32,
         loss: f64,
@@ -29,8 +29,8 @@ pub enum TrialOutcome {
 }
 
 impl TrialOutcome {
-    /// Returns a key by which better results sort first, or `None` if there is no result. A trial
-    /// that got further is better than one that was stopped before.
+    /// Returns a (tier, loss) key by which better results sort first, or `None` if there is no
+    /// result. Complete trials are in tier 0, and the earlier a trial was stopped, the higher its tier.
     pub(crate) fn rank_key(self) -> Option<(u32, f64)> {
         match self {
             Self::Complete { loss } if loss.is_finite() => Some((0, loss)),

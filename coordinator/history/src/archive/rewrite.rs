@@ -20,6 +20,7 @@ pub fn rewrite(
     deleted: &DeletedRuns,
     is_deleted: impl Fn(&RunName) -> bool,
 ) -> Result<Option<Digest>, ArchiveError> {
+    // Segments that ended before `deleted.since` contain nothing about the deleted runs.
     let may_have_deleted_runs = |segment: &SegmentRef| {
         segment.last_at_ms.saturating_add(CLOCK_SKEW_MAX_MS) >= deleted.since.0
     };
@@ -62,6 +63,7 @@ fn remove_deleted_runs(
     for record in old_segment.records_from(segment.from) {
         let mut record = record?;
         if decode_record(&record)?.is_some_and(|record| record.run().is_some_and(&is_deleted)) {
+            // An empty record of the same logical length keeps the later offsets.
             record.cut_bytes += record.data.len() as u64;
             record.data = Bytes::new();
             is_changed = true;

@@ -50,8 +50,9 @@ impl<'a> ArchiveScanner<'a> {
         });
 
         let mut current_work: Option<ArchivedWork> = None;
-        // A run that begins in a segment that was read before was visited whole then: deleting a run
-        // changes all of its segments.
+        // After a skipped segment, tasks may appear without their run. An earlier call has already
+        // visited that run with all its tasks: had the run been deleted since, every one of its
+        // segments would have a new digest.
         let mut has_skipped = false;
         for segment in segments {
             if !self.seen_segments.insert(segment.digest) {

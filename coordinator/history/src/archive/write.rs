@@ -47,6 +47,7 @@ pub fn append(
         if matches!(record, ArchiveRecord::Replica(_)) {
             replica_offsets.push(offset);
         }
+        // Segments have the format of worker logs, whose `stderr` flag means nothing here.
         writer.push(&SegmentRecord {
             offset,
             at_ms,

@@ -27,7 +27,7 @@ pub struct SummaryCache {
     bytes_max: u64,
     /// The bytes written since the size was last checked.
     unchecked_bytes: AtomicU64,
-    /// A reader holds the lock of its file's first byte, so that two never parse the same series.
+    /// Striped by the first byte of a file's key, so that two readers never parse the same series.
     locks: Vec<Mutex<()>>,
 }
 
@@ -42,7 +42,7 @@ impl SummaryCache {
         Self { dir, bytes_max, unchecked_bytes: AtomicU64::new(bytes_max), locks }
     }
 
-    /// Returns the summary of all that is sealed of `stream`.
+    /// Returns the summary of the part of `stream` that is sealed, that is, in the blob store.
     pub(super) fn summary(
         &self,
         store: &BlobStore,

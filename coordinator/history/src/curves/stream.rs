@@ -1,4 +1,4 @@
-//! Parses the sealed metric series of one worker.
+//! Parses one worker's metric series, as far as it is *sealed*: finalized in the blob store.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ pub(super) struct ResumeCut {
 impl ResumeCut {
     fn keeps(&self, name: &str, step: Option<i64>, at_ms: u64) -> bool {
         match step {
-            // The GPU did the work that was lost, too.
+            // GPU metrics also cover the work that was lost after the checkpoint.
             _ if is_gpu(name) => true,
             Some(step) => self.steps.get(name).is_none_or(|resume_step| step < *resume_step),
             None => at_ms <= self.until_ms,

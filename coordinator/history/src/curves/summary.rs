@@ -1,4 +1,4 @@
-//! The bounded summary of a worker's metric series, which grows with the series.
+//! A size-limited summary of a worker's metric series, which is updated as the series grows.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ const POINT_BYTES: usize = 32;
 pub(super) struct StreamSummary {
     pub(super) series: BTreeMap<String, CurveSample>,
     gpu_names: usize,
-    /// Identifies the cut with which the stream was read.
+    /// A digest of the stream's resume cut, which drops the points that a later attempt repeats.
     cut: Option<Digest>,
     /// The newest manifest that was read, and whether the stream was complete then.
     read: Option<(Digest, bool)>,

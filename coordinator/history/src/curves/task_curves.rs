@@ -46,7 +46,7 @@ pub struct TaskCurves {
     pub metrics: BTreeMap<String, Curve>,
     /// By names such as `gpu0/utilization`, or `rank1/gpu0/utilization` for a gang's other workers.
     pub gpus: BTreeMap<String, Curve>,
-    /// Why the series of an attempt are missing, as words that follow "have".
+    /// Why the series of an attempt are missing. It completes a sentence "the metrics have …".
     pub expiry: Option<String>,
     /// Oldest attempt first.
     streams: Vec<MetricStream>,

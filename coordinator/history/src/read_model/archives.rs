@@ -79,7 +79,8 @@ impl ArchiveImporter<'_> {
     ) -> Result<(), ReadModelError> {
         self.gaps.last_attempt = None;
         for (project, segment) in std::mem::take(&mut self.gaps.segments) {
-            let result = self.import_segment(&project, &segment, segment.from, None);
+            let progress_to_persist = None;
+            let result = self.import_segment(&project, &segment, segment.from, progress_to_persist);
             if record_archive_error(first_error, result)? {
                 self.gaps.add(&project, segment);
             }

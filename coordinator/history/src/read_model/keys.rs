@@ -34,9 +34,9 @@ pub(super) fn subjects(project: Option<&ProjectName>) -> Vec<u8> {
     project_prefix(SUBJECTS, project.map(ProjectName::as_str).unwrap_or_default())
 }
 
-pub(super) fn with_event_number(mut key: Vec<u8>, number: EventNumber) -> Vec<u8> {
-    key.extend_from_slice(&number.0.to_be_bytes());
-    key.extend_from_slice(&number.1.to_be_bytes());
+pub(super) fn with_event_number(mut key: Vec<u8>, (index, position): EventNumber) -> Vec<u8> {
+    key.extend_from_slice(&index.to_be_bytes());
+    key.extend_from_slice(&position.to_be_bytes());
     key
 }
 

@@ -17,6 +17,8 @@ use crate::search::SearchRow;
 /// Maximum number of rows or events scanned per query. At the limit, the query returns early with a
 /// cursor to resume from.
 const SCANNED_MAX: usize = 100_000;
+/// Sorts after the creation time (8 bytes) and unique ID (16 bytes) with which a run's key ends.
+const AFTER_ALL_RUNS: [u8; 24] = [0xff; 24];
 
 /// One page of an event query's results, in order.
 #[derive(Debug, PartialEq)]
@@ -51,6 +53,7 @@ pub(super) fn events(
     limit: usize,
 ) -> Result<EventQueryResult, ReadModelError> {
     let meta = meta(db)?;
+    // Event number (0, 0) asks for the oldest events that are still stored.
     if from != (0, 0) && from <= meta.floor {
         return Err(ReadModelError::Compacted { floor: meta.floor });
     }
@@ -89,7 +92,7 @@ pub(super) fn runs(
 ) -> Result<(Vec<RunRow>, Option<String>), ReadModelError> {
     let start = keys::runs(project);
     let mut end = start.clone();
-    end.extend_from_slice(&[0xff; 24]);
+    end.extend_from_slice(&AFTER_ALL_RUNS);
     if !query.before.is_empty() {
         let key = db.get(keys::name(project, &query.before))?;
         end = key.ok_or_else(|| ReadModelError::Cursor(query.before.clone()))?.to_vec();
@@ -98,7 +101,8 @@ pub(super) fn runs(
     let mut items: Vec<RunRow> = Vec::new();
     let mut cursor = None;
     for (scanned_count, row) in db.range(start..end).rev().enumerate() {
-        let row: RunRow = decode("a run in the read model", &row?.1)?;
+        let (_, value) = row?;
+        let row: RunRow = decode("a run in the read model", &value)?;
         if items.len() == query.limit || scanned_count == SCANNED_MAX {
             return Ok((items, cursor));
         }
@@ -145,16 +149,18 @@ pub(super) fn archived_runs(
     before: Option<(u64, Uid)>,
     limit: usize,
 ) -> Result<Vec<RunRow>, ReadModelError> {
+    // Fails if the read model is not ready.
     meta(db)?;
     let start = keys::runs(project);
     let end = match before {
         Some((created_ms, uid)) => keys::run(project, created_ms, uid),
-        None => [start.as_slice(), &[0xff; 24]].concat(),
+        None => [start.as_slice(), &AFTER_ALL_RUNS].concat(),
     };
 
     let mut items = Vec::new();
     for row in db.range(start..end).rev() {
-        let row: RunRow = decode("a run in the read model", &row?.1)?;
+        let (_, value) = row?;
+        let row: RunRow = decode("a run in the read model", &value)?;
         if row.archived.is_some() {
             items.push(row);
         }
@@ -171,7 +177,8 @@ pub(super) fn visit_archived_runs(
     mut visit: impl FnMut(SearchRow) -> ControlFlow<()>,
 ) -> Result<(), ReadModelError> {
     for row in db.scan_prefix(keys::runs(project)).rev() {
-        let row: RunRow = decode("a run in the read model", &row?.1)?;
+        let (_, value) = row?;
+        let row: RunRow = decode("a run in the read model", &value)?;
         if row.into_search_row().is_some_and(|row| visit(row).is_break()) {
             break;
         }
@@ -179,6 +186,7 @@ pub(super) fn visit_archived_runs(
     Ok(())
 }
 
+/// Returns a run's archive offset and creation time, if it is indexed as archived.
 pub(super) fn archive_position(
     db: &sled::Db,
     project: &ProjectName,
@@ -190,6 +198,7 @@ pub(super) fn archive_position(
     Ok(row.archived.map(|archived| (archived.offset, row.created_ms)))
 }
 
+/// Returns the names of runs whose unique ID starts with `prefix`. Two suffice to show ambiguity.
 pub(super) fn runs_by_uid(
     db: &sled::Db,
     project: &ProjectName,

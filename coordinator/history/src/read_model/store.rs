@@ -86,7 +86,7 @@ impl ReadModel {
     }
 
     /// Brings the read model up to date with the state and the archives in `store`. Checks the rows
-    /// first if that has not been done yet.
+    /// first if that has not been done yet. `source` is the cluster's ID and generation.
     ///
     /// `is_state_current` says that the state includes every acknowledged entry. Rows that are ahead of such
     /// a state come from a different history and are discarded. Otherwise they are kept, and serve
@@ -151,9 +151,10 @@ impl ReadModel {
                 };
 
                 while !write::index_next_batch(&db, &mut meta, state)? {}
-                if meta.next.0.abs_diff(writer.flushed_index) >= FLUSH_ENTRIES {
+                let (next_index, _) = meta.next;
+                if next_index.abs_diff(writer.flushed_index) >= FLUSH_ENTRIES {
                     db.flush()?;
-                    writer.flushed_index = meta.next.0;
+                    writer.flushed_index = next_index;
                 }
                 writer.meta = Some(meta);
                 Ok(import_result)
@@ -300,13 +301,13 @@ let quarantine_dir = quarantine_path(&self.dir);
         self.read(|db| query::archive_position(db, project, run))
     }
 
-    /// Returns the names of up to two runs whose UID starts with `beginning`.
+    /// Returns the names of up to two runs whose UID starts with `prefix`.
     pub(crate) fn runs_by_uid(
         &self,
         project: &ProjectName,
-        beginning: &str,
+        prefix: &str,
     ) -> Result<Vec<String>, ReadModelError> {
-        self.read(|db| query::runs_by_uid(db, project, beginning))
+        self.read(|db| query::runs_by_uid(db, project, prefix))
     }
 
     fn read<T>(
@@ -395,10 +396,10 @@ fn catch_panic<T>(f: impl FnOnce() -> Result<T, ReadModelError>) -> Result<T, Re
 /// empty or outdated database starts from scratch.
 fn check_rows(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, ReadModelError> {
     let empty_meta = ReadModelMeta { source: source.clone(), ..ReadModelMeta::default() };
-    let Some(first_row) = db.first()? else { return Ok(empty_meta) };
+    let Some((first_key, _)) = db.first()? else { return Ok(empty_meta) };
     let damaged = |message: String| Err(ReadModelError::Damaged(message));
     let Some(_) = db.get(META)? else {
-        if first_row.0.first() == Some(&LAYOUT) {
+        if first_key.first() == Some(&LAYOUT) {
             return damaged("its metadata is missing".to_owned());
         }
         tracing::info!("read model has a different layout; rebuilding it");
@@ -432,8 +433,8 @@ fn check_rows(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, Re
 
 /// Returns whether the read model has events that the state has not applied yet.
 fn is_ahead(meta: &ReadModelMeta, state: &State) -> bool {
-    let newest = state.events.last().map_or(state.events_floor, |(last, _)| *last);
-    meta.next > (newest.0, newest.1 + 1)
+    let (index, position) = state.events.last().map_or(state.events_floor, |(last, _)| *last);
+    meta.next > (index, position + 1)
 }
 
 fn quarantine_path(dir: &Path) -> PathBuf {

@@ -1,4 +1,6 @@
 //! Applies events to the read model in atomic batches that also record its progress.
+//!
+//! An event's number is its log index and its position in that entry. (0, 0) stands for none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -65,8 +67,8 @@ fn is_behind(next: EventNumber, floor: EventNumber) -> bool {
     floor != (0, 0) && next <= floor
 }
 
-fn next_event_number(number: EventNumber) -> EventNumber {
-    (number.0, number.1 + 1)
+fn next_event_number((index, position): EventNumber) -> EventNumber {
+    (index, position + 1)
 }
 
 /// Skips the events that the state has dropped by indexing all of its runs directly. The progress

@@ -18,7 +18,7 @@ pub(super) struct SearchOrder(Vec<(RunField, bool)>);
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct SortPosition(Vec<Option<SortValue>>, u64, String);
 
-/// The number after a text orders the runs of one pipeline.
+/// A run's name sorts as (pipeline, run number), and any other text as (text, 0).
 type SortValue = SearchValue<(String, u64)>;
 
 impl SearchOrder {
@@ -27,7 +27,7 @@ impl SearchOrder {
         let parse = |text: &String| {
             let after_minus = text.trim().strip_prefix('-');
             let field = RunField::parse(after_minus.unwrap_or(text.trim()), is_mlflow)?;
-            // Unlike an age, a creation time is the same for the next page.
+            // Sort by creation time in place of age, which would change before the next page.
             Ok(match field {
                 RunField::Age => (RunField::Created, after_minus.is_some()),
                 field => (field, after_minus.is_none()),
@@ -53,7 +53,11 @@ impl SearchOrder {
     /// Orders two positions. In either direction, runs without a value come last.
     pub(super) fn compare(&self, a: &SortPosition, b: &SortPosition) -> Ordering {
         let ascending = self.0.iter().map(|(_, is_ascending)| *is_ascending);
-        let newest_first = || (b.1, b.2.len(), &b.2).cmp(&(a.1, a.2.len(), &a.2));
+        let SortPosition(_, a_created_ms, a_name) = a;
+        let SortPosition(_, b_created_ms, b_name) = b;
+        // Comparing lengths first puts `churn-10` before `churn-9`.
+        let newest_first =
+            || (b_created_ms, b_name.len(), b_name).cmp(&(a_created_ms, a_name.len(), a_name));
         compare_keys(a.keys().zip(b.keys()), ascending).then_with(newest_first)
     }
 
@@ -84,6 +88,7 @@ fn sort_value(field: &RunField, value: FieldValue<'_>) -> Option<SortValue> {
         FieldValue::Missing | FieldValue::Text("") => return None,
         FieldValue::Text(text) => text,
     };
+    // A parameter or tag that parses as a number sorts as one.
     if let (Some(_), Ok(value)) = (field.kind_and_key(), text.parse()) {
         return number(value);
     }

@@ -137,7 +137,7 @@ impl RunSearch {
 
     /// Keeps the page, and one more row that shows whether another page follows.
     fn keep_first_rows(&mut self) {
-        self.rows.sort_by(|a, b| self.order.compare(&a.0, &b.0));
+        self.rows.sort_by(|(a, _), (b, _)| self.order.compare(a, b));
         self.rows.truncate(self.limit + 1);
     }
 

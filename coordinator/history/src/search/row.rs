@@ -15,7 +15,7 @@ pub struct SearchRow {
 impl SearchRow {
     /// Returns the row of a pipeline run with this summary.
     pub fn of_run(run: v1::Run, values: RunValues) -> Self {
-        let head = v1::ExperimentRun {
+        let message = v1::ExperimentRun {
             target: run.name.clone(),
             state: run.state.clone(),
             created_ms: run.created_ms,
@@ -23,7 +23,7 @@ impl SearchRow {
             run: Some(run),
             ..v1::ExperimentRun::default()
         };
-        Self { message: head, values }
+        Self { message, values }
     }
 
     /// Returns the run's message with its parameters and metrics.
@@ -38,13 +38,13 @@ impl SearchRow {
 
     /// Returns whether the run's name, branch, commit, commit message or user contains `lowercase_text`.
     pub(super) fn contains(&self, lowercase_text: &str) -> bool {
-        let head = &self.message;
-        let git = head.run.iter().flat_map(|run| &run.git);
-        [&head.target, &head.label]
+        let message = &self.message;
+        let git = message.run.iter().flat_map(|run| &run.git);
+        [&message.target, &message.label]
             .into_iter()
             .chain(git.flat_map(|git| [&git.branch, &git.commit, &git.subject]))
-            .chain(head.run.iter().map(|run| &run.principal))
-            .chain(head.mlflow.iter().flat_map(|info| [&info.user, &info.experiment]))
+            .chain(message.run.iter().map(|run| &run.principal))
+            .chain(message.mlflow.iter().flat_map(|info| [&info.user, &info.experiment]))
             .any(|text| text.to_lowercase().contains(lowercase_text))
     }
 }

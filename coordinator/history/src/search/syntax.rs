@@ -47,7 +47,7 @@ fn split_field(text: &str) -> Result<(&str, &str), SearchError> {
     }
 
     let has_quoted_key = field.ends_with('.') && rest.starts_with(QUOTES);
-    let rest = if has_quoted_key { split_value(rest)?.1 } else { rest };
+    let (_key, rest) = if has_quoted_key { split_value(rest)? } else { ("", rest) };
     Ok(text.split_at(text.len() - rest.len()))
 }
 

@@ -23,8 +23,8 @@ pub(super) fn scale(
     let concurrency = expected_concurrency(soft_state, state, deployment, revision);
 
     // A rollout compares two revisions, and a rollback needs the old one running.
-    let mut needed =
-        replicas_for(rule, concurrency).max((deployment.live_revisions().count() > 1).into());
+    let replicas_min = u32::from(deployment.live_revisions().count() > 1);
+    let mut needed = replicas_for(rule, concurrency).max(replicas_min);
     // A gateway that is silent may have any load.
     let all_gateways_reported = gateway_reports(soft_state, state, deployment, revision).len()
         == routes::gateways(state).count();
@@ -42,7 +42,7 @@ pub(super) fn scale(
         .is_some_and(|rolling| unplaced_replicas(state, deployment, rolling).next().is_some());
     let replicas = if yields_to_rollout { replicas.min(current.max(1)) } else { replicas };
 
-    // A replica that was wanted again while it was stopping.
+    // A replica that was wanted again while it was stopping has ended, and must be started again.
     let must_restart =
         state.replicas(&deployment.project, &deployment.name, revision.number).any(|task| {
             revision.wants_replica(task)

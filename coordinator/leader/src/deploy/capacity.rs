@@ -1,8 +1,8 @@
 //! Frees capacity for deployments and queued work.
 //!
-//! Warm revisions are evicted for queued work. Where only one revision fits, the old one is stopped
-//! for the new one. Both decisions come from simulating a scheduler pass over the fleet without the
-//! revision.
+//! Warm revisions (replaced, but kept running for a rollback) are evicted for queued work. Where
+//! only one revision fits, the old one is stopped for the new one. Both decisions come from
+//! simulating a scheduler pass over the fleet without the revision.
 
 use std::sync::Arc;
 
@@ -43,7 +43,8 @@ pub(super) fn free_capacity(
     state: &State,
     now: DurationMs,
 ) -> Option<Command> {
-    let queue = ready_demands(state, now, 1).demands;
+    let per_stage_max = 1;
+    let queue = ready_demands(state, now, per_stage_max).demands;
     if queue.is_empty() {
         return None;
     }
@@ -141,7 +142,8 @@ fn make_capacity_for_rollout(
 
         if needs_both_revisions(&rolling.spec.options.steps) {
             let failed = RevisionOutcome::Failed { reason: NEEDS_BOTH_REVISIONS.to_owned() };
-            return Some(report(deployment, rolling.number, failed, 0, 0));
+            let (requests, errors) = (0, 0);
+            return Some(report(deployment, rolling.number, failed, requests, errors));
         }
 
         let fleet_after = without_attempts(state, fleet.clone(), |task, _| {
@@ -354,7 +356,7 @@ mod tests {
         number
     }
 
-    /// Returns the revision, step and reason of the command that `free_capacity` proposes now.
+    /// Returns the revision, step and reason of what `free_capacity_command` returns now.
     fn made(env: &StateFixture) -> Option<(u32, RevisionStep, String)> {
         match free_capacity(&LeaderSoftState::new(), &env.state, env.state.clock.elapsed)? {
             Command::AdvanceRevision(step) => Some((step.revision, step.to, step.reason)),

@@ -43,7 +43,8 @@ pub(super) fn awaits_check(state: &State, deployment: &Deployment, revision: &Re
 }
 
 /// Returns whether to wait for a gateway that would still answer from the old revision, or not at
-/// all. One that cannot reach the replicas is left behind well before it would fail the rollout.
+/// all. The wait ends after half the readiness timeout, so that a gateway that cannot reach the
+/// replicas does not fail the rollout.
 pub(super) fn awaits_gateway(
     soft_state: &LeaderSoftState,
     now: DurationMs,
@@ -130,6 +131,7 @@ fn worker_report(
 }
 
 fn uptime(now: DurationMs, state: &State, attempt: &Attempt) -> DurationMs {
+    // `state.clock` is the time of the last log entry.
     let until_last_entry =
         attempt.started_at.map_or(0, |started_at| state.clock.wall.since(started_at).0);
     DurationMs(until_last_entry.saturating_add(now.0.saturating_sub(state.clock.elapsed.0)))

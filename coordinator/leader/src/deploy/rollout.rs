@@ -65,6 +65,7 @@ struct ObservedRevision<'a> {
     elapsed_ms: u64,
 }
 
+/// These methods only build commands; the caller proposes them.
 impl ObservedRevision<'_> {
     fn advance_starting(&self) -> Option<Command> {
         let Self { soft_state, state, deployment, revision, now, elapsed_ms, .. } = *self;
@@ -144,7 +145,9 @@ impl ObservedRevision<'_> {
         });
 
         ended_reason.or(unready_reason).or_else(|| {
-            Some(readiness::timed_out_attempt(soft_state, now, state, deployment, revision)?.1)
+            let (_, reason) =
+                readiness::timed_out_attempt(soft_state, now, state, deployment, revision)?;
+            Some(reason)
         })
     }
 
@@ -161,6 +164,7 @@ impl ObservedRevision<'_> {
         }))
     }
 
+    /// Returns the command that records a rollback that a gateway has made on its own.
     fn gateway_rollback(&self) -> Option<Command> {
         let number = self.revision.number;
         // A bad revision with no warm replacement keeps serving until another one is ready. Its
@@ -174,6 +178,7 @@ impl ObservedRevision<'_> {
         Some(self.report(RevisionOutcome::RolledBack { reason, affected }))
     }
 
+    /// Returns the command that stores the request counts once they have grown by a tenth plus 100.
     fn record_request_counts(&self) -> Option<Command> {
         let recorded_requests = self.revision.requests;
         let has_grown =
@@ -210,7 +215,7 @@ impl ObservedRevision<'_> {
         // capacity.
         let has_newer = (deployment.live_revisions())
             .any(|other| other.number > revision.number && other.state == RevisionState::Warm);
-        // A worker fetches its own work, so it cannot stand by.
+        // A replica with `protocol: none` fetches its own work, so it cannot stand by.
         let should_retire = has_newer
             || revision.spec.protocol == Protocol::None
             || elapsed_ms >= revision.spec.keep_warm.0

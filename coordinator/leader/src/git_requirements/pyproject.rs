@@ -107,7 +107,9 @@ fn source_line(
 
     let folder = if source.get("workspace").is_some() {
         let member_name = package_name(dependency);
-        workspace?.members.iter().find(|(_, name)| *name == member_name)?.0.clone()
+        let (member_folder, _) =
+            workspace?.members.iter().find(|(_, name)| *name == member_name)?;
+        member_folder.clone()
     } else {
         resolve_path(base, text("path")?)
     };

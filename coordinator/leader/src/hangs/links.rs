@@ -17,7 +17,7 @@ pub fn links_to_probe(nodes: &[NodeName]) -> Vec<(NodeName, NodeName)> {
     links.map(|(from, to)| (from.clone(), to.clone())).collect()
 }
 
-/// Describes the `cut` links, and returns nodes without which none of them is needed.
+/// Describes the `cut` links, and returns the nodes to avoid so that a retry uses none of them.
 pub(super) fn explain_cuts(cut: &[(NodeName, NodeName)]) -> Option<(String, BTreeSet<NodeName>)> {
     let mut pairs: BTreeSet<[&NodeName; 2]> =
         cut.iter().map(|(from, to)| [from.min(to), from.max(to)]).collect();

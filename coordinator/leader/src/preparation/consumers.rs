@@ -1,5 +1,5 @@
-//! Predicts whether the stages that need a built-in stage will run, so that nothing is fetched for a
-//! stage that is skipped.
+//! Predicts whether the stages that need a built-in stage (which prepares one of their inputs) will
+//! run, so that nothing is fetched for a stage that is skipped.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Chooses the project's secrets with which a built-in stage contacts its source.
+//! Chooses the project's secrets with which a built-in stage reads the remote source of an input.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,7 @@ pub(super) fn credentials_env(
         _ if preparation.step == PreparationStep::Check || run.policy.is_fork() => None,
         Source::Remote(source) => Some(source.clone()),
         source => {
+            // A dataset version that was registered in place still lies at its original location.
             let location =
                 run.pinned.get(&source.to_string()).and_then(|pin| pin.in_place.as_ref());
             location.and_then(|location| location.parse::<RemoteSource>().ok())

@@ -61,7 +61,8 @@ pub(crate) fn prepared_source(
     }
 }
 
-/// Returns the mount of an in-place version, with the fingerprint that it had when it was verified.
+/// Returns the mount of a dataset version that was registered in place (not uploaded), with the
+/// fingerprint that it had when it was verified.
 pub(super) fn verified_mount(
     state: &State,
     run: &Run,
@@ -108,7 +109,7 @@ fn commit_variable(input: &str) -> String {
     format!("RUNYARD_COMMIT_{}", variable_suffix(input))
 }
 
-/// Returns the task of the need of `stage` that does `step` for `input`.
+/// Returns the task of the built-in stage that does `step` for this `input` of `stage`.
 pub(super) fn step_task<'a>(
     state: &'a State,
     run: &Run,

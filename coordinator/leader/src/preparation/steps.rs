@@ -96,6 +96,7 @@ pub fn preparation_readiness(
         PreparationStep::Fetch => true,
         PreparationStep::Check => !run.no_cache,
     };
+    // Verifying a mount has no output, and must be repeated to get the mount's fingerprint.
     let recorded =
         recorded_result(preparation).filter(|result| !is_mounted || !result.outputs.is_empty());
     Ok(PreparationReadiness::Runs(PreparationWork { inputs, env, key, uses_cache, recorded }))

@@ -1,7 +1,8 @@
 //! Finds the files of a code snapshot that a command uses, as far as its text shows.
 //!
-//! An extra file could free a rolled-back release when it changes, so comments, docstrings and
-//! READMEs do not count. A file that a program finds at run time belongs under `code:`.
+//! A rolled-back release is blocked until one of these files changes. An unrelated file must not lift
+//! that block, so comments, docstrings and READMEs do not count. A file that a program finds at run
+//! time belongs under `code:`.
 
 use std::collections::BTreeSet;
 

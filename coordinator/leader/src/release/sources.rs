@@ -1,4 +1,5 @@
 //! Collects the sources of a release: the settings, parameters, inputs and files of its stages.
+//! A rolled-back release is recognized by them, so that it does not go live again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +66,8 @@ pub fn deploy_sources(
         };
         let model =
             from_producer.or_else(recorded).unwrap_or_else(|| SourceSet::without_run(version));
-        reader.with_servers(model, &deploy.model, None)?
+        let gate = None;
+        reader.with_servers(model, &deploy.model, gate)?
     };
 
     // Several stages may deploy to one name.
@@ -136,6 +138,7 @@ struct SourceReader<'a> {
 }
 
 impl SourceReader<'_> {
+    /// Combines the sources of a model with those of each deploy stage that releases it.
     fn with_servers(
         self,
         model: SourceSet,
@@ -148,8 +151,8 @@ impl SourceReader<'_> {
         Some(ReleaseSources { model, servers: servers.collect::<Option<_>>()? })
     }
 
-    /// Returns the sources of the stage that made a model, and of those whose results it used.
-    /// Those results are no sources themselves, because they may differ from run to run.
+    /// Returns the sources of the stage that made a model, and of its `lenders`: the stages whose
+    /// results it used. Those results are not sources, because they may differ from run to run.
     fn model(self, producer: &StageName) -> Option<SourceSet> {
         let Self { snapshots, state, run } = self;
         let producer = BTreeSet::from([producer.clone()]);
@@ -312,6 +315,7 @@ impl StageFiles {
         );
         let matched =
             if stage.code.is_empty() { BTreeMap::new() } else { digests(&listing, &stage.code) };
+        // Without patterns, all files of the listing count.
         Some(Self { named: digests(&named, &[]), matched, variables: references.variables })
     }
 

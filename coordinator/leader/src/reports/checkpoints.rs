@@ -1,4 +1,4 @@
-//! Turns agents' checkpoint reports into commands.
+//! Turns agents' checkpoint reports into commands. A gang's checkpoint has one *part* per worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +52,7 @@ pub(super) fn ingest_checkpoints(
         });
     }
 
-    if !pairs_parts(state, &key.attempt, attempt) {
+    if !leader_pairs_parts(state, &key.attempt, attempt) {
         return record_new_checkpoints(ctx, state, key, attempt, &report.checkpoints, commands);
     }
 
@@ -79,7 +79,7 @@ pub(super) fn ingest_checkpoints(
 
 /// Returns whether the leader must pair the parts of the attempt's checkpoints. Under version 1 of
 /// the pipeline file, the state does so by name.
-fn pairs_parts(state: &State, key: &AttemptKey, attempt: &Attempt) -> bool {
+fn leader_pairs_parts(state: &State, key: &AttemptKey, attempt: &Attempt) -> bool {
     let run = key.task.run().and_then(|run| state.run(&key.task.project, run));
     state.checkpoint_parts(&key.task, attempt) > 1
         && run.is_some_and(|run| run.pipeline.version >= 2)
@@ -160,7 +160,7 @@ pub(crate) fn has_new_checkpoint_info(
     if is_resume_checkpoint_lost(attempt, report) {
         return true;
     }
-    if !pairs_parts(state, &key.attempt, attempt) {
+    if !leader_pairs_parts(state, &key.attempt, attempt) {
         return report.checkpoints.iter().any(|saved| is_unrecorded(state, key, attempt, saved));
     }
 
@@ -256,7 +256,7 @@ pub fn checkpoint_warning(
     if state.checkpoint_parts(&key.task, attempt) < 2 {
         return None;
     }
-    if pairs_parts(state, key, attempt) {
+    if leader_pairs_parts(state, key, attempt) {
         return gang_parts::unpaired_warning(reports)
             .map(|warning| size_limits::truncate_reason(&warning));
     }

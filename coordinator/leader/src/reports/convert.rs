@@ -189,7 +189,8 @@ pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Sta
         })
         .collect::<Result<_, Status>>()?;
 
-    // No stopping rule has more rungs, as each is at least twice the one before.
+    // Rungs are the steps at which a sweep compares its trials. Each is at least twice the one
+    // before, so no stopping rule has more.
     const RUNGS_MAX: usize = 64;
     Ok(TaskResult {
         outputs,

@@ -11,7 +11,7 @@ use super::size_limits;
 /// Limits on the usage statistics that an attempt stores: devices per worker, and time slices per
 /// device.
 const DEVICES_MAX: usize = 64;
-const PARTS_MAX: usize = 64;
+const TIME_SLICES_MAX: usize = 64;
 
 /// Converts the devices in a hello or a report to the state's representation.
 pub fn node_devices(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
@@ -33,8 +33,8 @@ pub fn node_devices(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
             unhealthy,
             busy,
             warning: Some(&device.sign)
-                .filter(|sign| !sign.is_empty() && state.records_device_updates())
-                .map(|sign| size_limits::truncate_reason(sign)),
+                .filter(|warning| !warning.is_empty() && state.records_device_updates())
+                .map(|warning| size_limits::truncate_reason(warning)),
             versions: if state.records_device_updates() {
                 versions(device)
             } else {
@@ -79,7 +79,7 @@ pub(super) fn device_usage(state: &State, reports: &[WorkerReport]) -> Vec<Devic
         parts_percent: usage
             .utilization_parts
             .iter()
-            .take(PARTS_MAX)
+            .take(TIME_SLICES_MAX)
             .map(|ratio| ratio.is_finite().then(|| scaled(*ratio, 100.0) as u8))
             .collect(),
         memory_peak: usage.memory_peak_bytes.map(ByteSize),

@@ -63,10 +63,11 @@ pub(super) fn finish(
         .iter()
         .find(|report| Some(&report.key) == failed_key.as_ref())
         .or_else(|| final_reports.first())?;
+    let device_fault = &decisive.struck;
     let mut outcome = match convert::outcome(decisive.result.as_ref()?) {
         // The worker was stopped because the others had ended, but its device fault was the cause.
-        Outcome::Ended { cause: Cause::Cancelled, .. } if !decisive.struck.is_empty() => {
-            Outcome::Ended { cause: Cause::Error, reason: decisive.struck.clone() }
+        Outcome::Ended { cause: Cause::Cancelled, .. } if !device_fault.is_empty() => {
+            Outcome::Ended { cause: Cause::Error, reason: device_fault.clone() }
         }
         _ if failure_kind == Some(FailureKind::StoppedAfterError) => Outcome::Ended {
             cause: Cause::Failure,

@@ -37,6 +37,8 @@ pub(super) fn first_failure<'a>(
     })
 }
 
+/// Classifies a worker's end. `stop_ms` is the latest time at which an error cannot result from
+/// stopping the gang, or `None` if that is unknown.
 fn failure_kind(report: &WorkerReport, stop_ms: Option<u64>) -> FailureKind {
     let cause = report.result.as_ref().map_or("", |result| &result.cause);
     match (cause, &report.logged_error) {

@@ -1,4 +1,4 @@
-//! Pairs the snapshots of a gang's workers into one checkpoint, under version 2 of the pipeline
+//! Pairs the parts that a gang's workers saved into one checkpoint, under version 2 of the pipeline
 //! file. Each agent sees only its own worker's directory, and some workers write nothing.
 
 use runyard_proto::agent::{SavedCheckpoint, WorkerReport};
@@ -26,7 +26,8 @@ pub(super) fn newest_checkpoint(reports: &[WorkerReport]) -> Option<Vec<SavedChe
     })
 }
 
-/// Returns the snapshot of worker `worker` that belongs to the snapshot `first_part` of the first worker.
+/// Returns the part of `worker` that belongs with the first worker's `first_part`. For a worker that
+/// writes no checkpoints, that is `first_part` itself.
 fn matching_part<'a>(
     first_worker: &WorkerReport,
     first_part: &'a SavedCheckpoint,

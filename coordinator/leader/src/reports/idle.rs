@@ -18,7 +18,8 @@ pub(crate) fn idle_status_command(
 ) -> Option<Command> {
     let worker = attempt.workers.get(key.rank as usize)?;
     let is_running = worker.phase == WorkerPhase::Running && report.phase == Phase::Running as i32;
-    let has_changed = worker.idle.is_some() == report.idle.is_empty();
+    let is_reported_idle = !report.idle.is_empty();
+    let has_changed = worker.idle.is_some() != is_reported_idle;
     let is_active = attempt.outcome.is_none() && attempt.stop.is_none();
     if !(state.records_device_updates() && is_running && has_changed && is_active) {
         return None;

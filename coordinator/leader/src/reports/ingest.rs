@@ -1,4 +1,7 @@
 //! Turns a batch of worker and revision reports into commands.
+//!
+//! A worker is *released* once it has given up its resources. A *prefetched* worker was placed in
+//! advance, and takes over the allocation of its *predecessor* when that ends.
 
 use std::collections::BTreeSet;
 

@@ -85,7 +85,7 @@ fn check_uploaded(
             let root = root.short();
             let reason =
                 format!("output {name} ({root}) is incomplete in the blob store; publish it again");
-            Err(end_attempt(Cause::Error, reason))
+            Err(attempt_ending_error(Cause::Error, reason))
         }
         Err(error) => Err(store_failure(name, &root.short(), Arc::new(error))),
     }
@@ -107,7 +107,7 @@ fn merge_parts(
                 rank(*first),
                 rank(*second)
             );
-            end_attempt(Cause::Failure, reason)
+            attempt_ending_error(Cause::Failure, reason)
         }
         _ => store_failure(name, "merged from all workers", error),
     })
@@ -117,9 +117,12 @@ fn store_failure(name: &str, tree_label: &str, error: Arc<StoreError>) -> Collec
     if error.is_transient() {
         return CollectOutputsError::Transient(error);
     }
-    end_attempt(Cause::Error, format!("output {name} ({tree_label}) was rejected: {error}"))
+    attempt_ending_error(
+        Cause::Error,
+        format!("output {name} ({tree_label}) was rejected: {error}"),
+    )
 }
 
-fn end_attempt(cause: Cause, reason: String) -> CollectOutputsError {
+fn attempt_ending_error(cause: Cause, reason: String) -> CollectOutputsError {
     CollectOutputsError::EndsAttempt(Outcome::Ended { cause, reason })
 }

@@ -138,6 +138,7 @@ fn collect_demands(
     for (demand, (_, task)) in queue.demands.iter_mut().zip(ready) {
         let (blamed, until) = hung_nodes(task, state.nodes.size());
         if !blamed.is_empty() && until > now {
+            // `None` avoids the whole node instead of one device.
             demand.avoid.extend(blamed.into_iter().map(|node| (node, None)));
             next_ready_ms = Some(next_ready_ms.unwrap_or(u64::MAX).min(until.0 - now.0));
         }
@@ -181,7 +182,8 @@ fn alternate_owners<'a>(state: &State, ready: Vec<ReadyTask<'a>>) -> Vec<ReadyTa
     let mut numbered = Vec::with_capacity(ready.len());
     let is_same_run = |a: &TaskKey, b: &TaskKey| a.project == b.project && a.run() == b.run();
     for tasks in ready.chunk_by(|(_, a), (_, b)| is_same_run(&a.key, &b.key)) {
-        let count: &mut usize = counts.entry(state.usage_account(&tasks[0].1.key)).or_default();
+        let (_, first_task) = tasks[0];
+        let count: &mut usize = counts.entry(state.usage_account(&first_task.key)).or_default();
         numbered.extend((*count..).zip(tasks.iter().copied()));
         *count += tasks.len();
     }
@@ -258,9 +260,10 @@ pub fn demand(state: &State, task: &Task) -> Demand {
     }
 
     let stage = stage_of(state, &task.key);
+    let (_, owner) = state.usage_account(&task.key);
     Demand {
         priority: task.queue_class(),
-        owner: state.usage_account(&task.key).1,
+        owner,
         owner_priority: task.priority,
         time_limit_ms: stage.and_then(max_duration_ms),
         interruption: stage.map_or(PreemptionBehavior::Forbidden, interruption),
@@ -334,7 +337,8 @@ fn recent_duration_ms(state: &State, key: &TaskKey) -> Option<u64> {
 }
 
 pub(super) fn stage_of<'a>(state: &'a State, key: &TaskKey) -> Option<&'a Stage> {
-    // A reference task is defined by another stage than the one in its key.
+    // A task that a gate added to evaluate its reference model is defined by another stage than
+    // the one in its key.
     let stage = state.tasks.get(key)?.stage.as_ref()?;
     state.run(&key.project, key.run()?)?.pipeline.stage(stage.as_str())
 }

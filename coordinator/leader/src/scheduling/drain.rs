@@ -40,7 +40,7 @@ pub(crate) fn due_evictions(
     let mut drained_revisions = DrainedRevisions::new();
     let nodes = overdue.into_iter().chain(within_deadline);
     nodes
-        .flat_map(|node| evict_from(soft_state, state, now, node, &mut drained_revisions))
+        .flat_map(|node| node_evictions(soft_state, state, now, node, &mut drained_revisions))
         .collect()
 }
 
@@ -48,7 +48,7 @@ fn is_past_deadline(node: &Node, now: DurationMs) -> bool {
     node.drain_deadline.is_some_and(|deadline| now >= deadline)
 }
 
-fn evict_from<'a>(
+fn node_evictions<'a>(
     soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,

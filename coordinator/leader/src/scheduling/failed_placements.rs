@@ -27,7 +27,7 @@ pub(super) fn hung_nodes(task: &Task, node_count: usize) -> (BTreeSet<NodeName>,
     (blamed, DurationMs(task.not_before.0.saturating_add(HANG_AVOIDANCE_MS)))
 }
 
-/// Returns the devices (`Some(uuid)`) involved in the task's latest run of consecutive errors, and
+/// Returns the devices (`Some(uuid)`) involved in the task's latest consecutive errors, and
 /// the nodes (`None`) that had at least `ERRORS_TO_AVOID_NODE` of those errors.
 pub(super) fn failed_placements(task: &Task) -> BTreeSet<(NodeName, Option<String>)> {
     let mut avoided = BTreeSet::new();
@@ -47,7 +47,7 @@ pub(super) fn failed_placements(task: &Task) -> BTreeSet<(NodeName, Option<Strin
     avoided
 }
 
-/// Returns whether the attempt was requeued without having failed, as a prefetched attempt can be.
+/// Returns whether the attempt was requeued without having failed, as after a preemption.
 fn was_requeued(attempt: &Attempt) -> bool {
     attempt.stop.as_ref().is_some_and(|stop| stop.is_requeued)
 }

@@ -16,8 +16,8 @@ use super::sharing::add_sharing;
 use crate::old_agents::mark_old_agents;
 use crate::soft_state::LeaderSoftState;
 
-/// Stops the survivors of at most one gang, because two gangs might be counting on the same
-/// capacity.
+/// Returns the command that stops a gang's survivors. It handles one gang at most, because two
+/// might be counting on the same capacity.
 pub(crate) fn stop_gang_survivors(
     soft_state: &LeaderSoftState,
     state: &State,

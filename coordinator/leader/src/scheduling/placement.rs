@@ -30,7 +30,7 @@ const PER_STAGE_AND_NODE_MAX: usize = 16;
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of placements per Raft log entry.
 const PLACEMENTS_PER_ENTRY_MAX: usize = 256;
-/// Maximum number of tasks that one pass prefetches.
+/// Maximum number of tasks that one pass prefetches: places in advance, behind a running attempt.
 const PREFETCHED_MAX: usize = 1_024;
 
 /// Places queued tasks at `now` on the state's elapsed clock. Returns the log entries to propose
@@ -242,9 +242,11 @@ pub(super) fn release_devices(node: &mut Node, key: &WorkerKey, worker: &entity:
     }
 }
 
-/// Returns the scheduler's view of a node's devices. A wedged worker's devices are withheld,
-/// because no preemption can free them. `describe_holder` describes the worker that holds a device, and
-/// `describe_wedged` describes a wedged worker.
+/// Returns the scheduler's view of a node's devices.
+///
+/// The devices of a wedged worker (one that cannot be killed) are withheld,
+/// because no preemption can free them. `describe_holder` describes the worker that holds a device,
+/// and `describe_wedged` describes a wedged worker.
 pub fn devices(
     node: &entity::Node,
     describe_holder: impl Fn(&WorkerKey) -> String,
@@ -275,7 +277,7 @@ pub fn devices(
     node.devices.iter().map(convert).collect()
 }
 
-/// Returns the scheduler's view of the cluster. The order of a queue also needs [`add_sharing`].
+/// Returns the scheduler's view of the cluster. Queue order also needs [`add_sharing_snapshot`].
 pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
     let nodes = state
         .nodes

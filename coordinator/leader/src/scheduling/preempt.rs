@@ -1,5 +1,6 @@
-//! Preemption: stops tasks of a lower priority class, borrowers of a reservation, and trials beyond
-//! their owner's share, to free capacity for waiting tasks. They continue elsewhere or later.
+//! Preemption: stops tasks to free capacity for waiting tasks. The victims are of a lower priority
+//! class, *borrowers* (which run on resources reserved for a waiting task, their *lender*), or sweep
+//! trials beyond their owner's fair share. They continue elsewhere or later.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Prefetches short tasks: places a task on a node in advance, to take over the allocation of
-//! another task of its stage.
+//! another task of its stage. The attempts that hold and wait for one allocation form a *chain*.
 //!
 //! Otherwise a freed allocation would stay idle for two commits, one to finish a task and one to
 //! place the next. For long tasks that is negligible and late placement is better. So only stages

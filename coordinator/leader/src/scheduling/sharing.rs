@@ -64,7 +64,7 @@ pub(super) fn remove_stopping(state: &State, now: DurationMs, sharing: &mut Shar
     }
 }
 
-/// Returns the waiting task from which each borrower has its resources.
+/// Maps each attempt that runs on reserved resources to the waiting task that they are reserved for.
 pub(super) fn lenders(state: &State) -> BTreeMap<&AttemptKey, &TaskKey> {
     let reservations = state.preemption_reservations.iter();
     reservations

@@ -57,8 +57,8 @@ pub fn secrets_for_git_lookup(
 }
 
 /// Returns the names of the secrets that a node may receive for a worker. The node must be about to
-/// start the worker, the stage must name the secrets (A15, A16), and the run's owner must still be
-/// allowed to submit to the project (A24).
+/// start the worker, the stage must name the secrets, and the run's owner must still be allowed to
+/// submit to the project (requirements A15, A16 and A24).
 fn authorized_secret_names(
     state: &State,
     node: &NodeName,
@@ -147,6 +147,7 @@ fn decrypt_secrets(
         secrets.push(Secret { name: name.to_string(), value: value.into() });
     }
 
+    // Each secret is delivered with two separator bytes.
     let bytes: usize =
         secrets.iter().map(|secret| secret.name.len() + secret.value.len() + 2).sum();
     if bytes > BYTES_MAX {

@@ -18,6 +18,7 @@ pub fn parse_secret_name(text: &str) -> Result<SecretName, Status> {
 /// Checks that a value can be passed to a stage and masked in its logs.
 fn check_value(value: &[u8]) -> Result<(), Status> {
     let refuse = |reason: String| Err(Status::invalid_argument(reason));
+    // Invalid UTF-8 is refused like a NUL byte.
     let text = std::str::from_utf8(value).unwrap_or("\0");
     if text.contains('\0') {
         return refuse("a secret must be UTF-8 text without NUL bytes, because it is passed in an environment \

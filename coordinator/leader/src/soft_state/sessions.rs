@@ -45,13 +45,13 @@ pub struct AgentCapabilities {
     pub new_pipelines: bool,
 }
 
-/// The state of a node's connection. Times are on the [`LeaderSoftState::age_ms`] clock.
+/// The state of a node's connection. Times are on the [`LeaderSoftState::leadership_age_ms`] clock.
 #[derive(Debug)]
 pub(super) struct AgentConnection {
     pub(super) session: Option<SessionHandle>,
     last_seen_ms: u64,
     /// When the last session closed without a successor. `None` while a session is open.
-    reset_ms: Option<u64>,
+    closed_at_ms: Option<u64>,
     /// Whether the agent has sent a hello since its last session was opened.
     has_sent_hello: bool,
     /// The latest device report. Stored encoded, because that takes a quarter of the memory and it
@@ -78,7 +78,7 @@ impl SoftStateInner {
         self.connections.entry(node.clone()).or_insert_with(|| AgentConnection {
             session: None,
             last_seen_ms: now_ms,
-            reset_ms: None,
+            closed_at_ms: None,
             has_sent_hello: false,
             devices: Vec::new(),
             trends: GpuTrends::default(),
@@ -109,7 +109,7 @@ impl LeaderSoftState {
             let connection = inner.connection(node, now_ms);
             if !std::mem::replace(&mut connection.has_sent_hello, true) {
                 connection.last_seen_ms = now_ms;
-                connection.reset_ms = None;
+                connection.closed_at_ms = None;
             }
         });
     }
@@ -129,7 +129,7 @@ impl LeaderSoftState {
             let connection = inner.connection(node, now_ms);
             connection.session = Some(SessionHandle { id, sender, capabilities });
             connection.last_seen_ms = now_ms;
-            connection.reset_ms = None;
+            connection.closed_at_ms = None;
             connection.has_sent_hello = false;
 
             // Drop the gateway's old reports. Its current status is the first thing that it sends.
@@ -150,7 +150,7 @@ impl LeaderSoftState {
                 && connection.session.as_ref().is_some_and(|session| session.id == id)
             {
                 connection.session = None;
-                connection.reset_ms = Some(now_ms);
+                connection.closed_at_ms = Some(now_ms);
             }
         });
     }
@@ -227,7 +227,7 @@ impl LeaderSoftState {
             let connection = inner.connections.get(node)?;
             Some(NodeSilence {
                 silent_ms: now_ms.saturating_sub(connection.last_seen_ms),
-                reset_ms: connection.reset_ms.map(|closed_ms| now_ms.saturating_sub(closed_ms)),
+                reset_ms: connection.closed_at_ms.map(|closed_ms| now_ms.saturating_sub(closed_ms)),
             })
         })
     }

@@ -61,7 +61,7 @@ impl LeaderSoftState {
         self.with_inner(|inner| inner.orphans.get(node).cloned().unwrap_or_default())
     }
 
-    /// Records that a node runs, or has run, work of a project.
+    /// Records that a node runs, or has run, work of a project, and so may access that project's data.
     pub fn grant(&self, node: &NodeName, project: &ProjectName) {
         self.with_inner(|inner| {
             inner.grants.insert((node.clone(), project.clone()));

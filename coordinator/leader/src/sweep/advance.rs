@@ -65,7 +65,8 @@ fn next_step(
 
     match state.open_trials(summary.task) {
         0 => new_trials::confirm(summary, slots).or_else(|| Some(conclude::conclude(summary))),
-        // Only confirmation runs are open. They may hold the slots that an extension waits for.
+        // Only confirmation runs (repeats of the best trial) are open. If the user has added trials
+        // to the sweep, these may be waiting for their slots.
         _ if slots == 0 => None,
         _ => new_trials::confirm(summary, slots),
     }

@@ -60,7 +60,8 @@ pub(super) fn conclude(summary: &SweepSummary<'_>) -> SweepStep {
         let best = BestTrial { number: best.trial.number, value: best.value() };
         return SweepStep::Succeed { best, reason };
     }
-    if let Some(reason) = describe_missing_metric(summary, 1) {
+    let trials_min = 1;
+    if let Some(reason) = describe_missing_metric(summary, trials_min) {
         return SweepStep::Fail { cause: Cause::Failure, reason };
     }
 

@@ -1,4 +1,5 @@
 //! Takes the rung values that agents report for running trials, and applies the stopping rule.
+//! A *rung* is a training step at which a trial's metric is compared with that of the others.
 
 use runyard_state::entity::{RungValues, Task};
 use runyard_state::{RungReport, SweepStep};

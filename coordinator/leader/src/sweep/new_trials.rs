@@ -1,4 +1,5 @@
-//! Decides which trials and confirmation runs a sweep opens next.
+//! Decides which trials a sweep opens next, and which confirmation runs: repeats of the best trial
+//! with other seeds.
 
 use runyard_pipeline::SearchPoint;
 use runyard_state::entity::{Run, TaskState, Trial};
@@ -39,9 +40,11 @@ pub(super) fn search(
         return None;
     }
 
+    // Points come from a cached sweep with the same key, else from `start-with`, else from the
+    // sampler. Each is paired with its early stop in the cached sweep, if any.
     let key = if run.no_cache { None } else { origin.cache_key };
     let remembered = key.map(|key| store.remembered(&key)).unwrap_or_default();
-    // A shorter sweep may lack the trials that beat its own, and would then have no winner.
+    // If all replayed trials were stopped early, repeating those stops would leave no winner.
     let keeps_stops =
         remembered.iter().take(sweep.trials as usize).any(|trial| trial.stopped.is_none());
     let replayed = remembered.into_iter().skip(next_number as usize).take(count);
@@ -56,9 +59,14 @@ pub(super) fn search(
         points.extend(sample(summary, count).into_iter().map(|point| (point, None)));
     }
 
-    add_trials(points.into_iter().zip(next_number..).map(|((point, stopped_before), number)| {
-        NewTrial { point, seed: trial_seed(tune.seed, number), confirms: None, stopped_before }
-    }))
+    add_trials_step(points.into_iter().zip(next_number..).map(
+        |((point, stopped_before), number)| NewTrial {
+            point,
+            seed: trial_seed(tune.seed, number),
+            confirms: None,
+            stopped_before,
+        },
+    ))
 }
 
 fn sample(summary: &SweepSummary<'_>, count: usize) -> Vec<SearchPoint> {
@@ -96,7 +104,7 @@ pub(super) fn confirm(summary: &SweepSummary<'_>, slots: usize) -> Option<SweepS
     let existing = best.confirmations.iter().filter(|run| run.task.state != TaskState::Cancelled);
     let count = (tune.confirm as usize).saturating_sub(existing.count()).min(slots).min(BATCH_MAX);
     let numbers = (Trial::FIRST_CONFIRMATION + sweep.confirmations_created..).take(count);
-    add_trials(numbers.map(|number| NewTrial {
+    add_trials_step(numbers.map(|number| NewTrial {
         point: best.trial.task.point(),
         seed: trial_seed(tune.seed, number),
         confirms: Some(best.trial.number),
@@ -104,7 +112,7 @@ pub(super) fn confirm(summary: &SweepSummary<'_>, slots: usize) -> Option<SweepS
     }))
 }
 
-fn add_trials(trials: impl Iterator<Item = NewTrial>) -> Option<SweepStep> {
+fn add_trials_step(trials: impl Iterator<Item = NewTrial>) -> Option<SweepStep> {
     let mut bytes = 0;
     let fits = |trial: &NewTrial| {
         let is_below_limit = bytes <= BATCH_BYTES_MAX;

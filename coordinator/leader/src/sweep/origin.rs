@@ -117,6 +117,7 @@ fn import(
     };
     let results = earlier.ranked().into_iter().filter(has_result).filter_map(|trial| {
         let value = trial.value.filter(|value| value.is_finite());
+        // `adopt` returns `None` for a point outside the search space.
         let point = tune.adopt(&trial.task.point())?;
         Some(EarlierTrial { point, value, stopped_at: trial.stopped_at() })
     });

@@ -1,7 +1,7 @@
 //! Lets a sweep repeat the trials of an identical one.
 //!
-//! Which points TPE samples, and which trials are stopped, depends on the order in which results
-//! arrive. Without a record of both, a sweep that is run again would miss the stage cache.
+//! Which points the sampler (TPE) picks, and which trials are stopped, depends on the order in which
+//! results arrive. Without a record of both, a sweep that is run again would miss the stage cache.
 
 use std::sync::Arc;
 
@@ -19,12 +19,12 @@ use crate::expressions::TaskEnv;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RememberedTrial {
     pub point: SearchPoint,
-    /// If the trial was stopped early, its values up to that rung.
+    /// If the trial was stopped early, its metric's values by training step, up to the stop.
     pub stopped: Option<RungValues>,
 }
 
-/// Returns the key of everything that a sweep's trials depend on, which its limits and `confirm`
-/// are not. Returns `None` if the stage is not cached, or the content of a mount is unknown.
+/// Returns a digest of everything that a sweep's trials depend on. That excludes its limits and
+/// `confirm`. Returns `None` if the stage is not cached, or the content of a mount is unknown.
 pub(super) fn cache_key(
     state: &State,
     run: &Run,
@@ -49,8 +49,9 @@ pub(super) fn cache_key(
     Some(Digest::of(&encode(&("sweep", stage_key, &stage.env, stage.args, search, origin))))
 }
 
-/// Returns a finished run as it is submitted again: each sweep keeps its extensions, and one that
-/// succeeded ends after the same trials, so that later stages get the same winner.
+/// Returns a finished run in the form in which it is resubmitted. Each sweep keeps the limits that
+/// users raised while it ran. One that succeeded ends after the same trials, so that later stages
+/// get the same winner.
 pub fn with_final_limits(state: &State, run: &Run) -> Run {
     let mut resubmitted = run.clone();
     for stage in &mut Arc::make_mut(&mut resubmitted.pipeline).stages {
@@ -69,7 +70,7 @@ pub fn with_final_limits(state: &State, run: &Run) -> Run {
 /// must not repeat them.
 pub fn trials_to_remember(state: &State, task: &Task) -> Option<(Digest, Vec<RememberedTrial>)> {
     let key = task.sweep()?.origin.as_ref()?.cache_key?;
-    // A fork controls more than the key covers.
+    // A fork's run can execute code that the key does not cover, so its results are not trusted.
     let (run, _) = state.tune_of(task).filter(|(run, _)| !run.policy.is_fork())?;
 
     let tasks = state.stage_tasks(&run.project, &run.name, task.stage.as_ref()?);

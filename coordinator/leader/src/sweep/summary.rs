@@ -30,7 +30,7 @@ pub struct SweepSummary<'a> {
     pub run_ms_saved: u64,
 }
 
-/// The best trial, and its runs with fresh seeds.
+/// The best trial, and its confirmation runs, which repeat it with fresh seeds.
 #[derive(Debug, Clone)]
 pub struct BestTrialSummary<'a> {
     pub trial: TrialSummary<'a>,
@@ -66,14 +66,15 @@ pub fn summarize_sweep<'a>(
     let mut confirmations =
         trials.split_off(trials.partition_point(|trial| trial.number < Trial::FIRST_CONFIRMATION));
     let scored = trials.iter().filter_map(|trial| Some((trial, tune.metric.loss(trial.score()?))));
-    let best = scored.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(trial, _)| {
-        // An extended sweep may also have confirmed an earlier winner.
-        confirmations.retain(|confirmation| {
-            confirmation.task.trial().and_then(|role| role.confirms) == Some(trial.number)
+    let best =
+        scored.min_by(|(_, a_loss), (_, b_loss)| a_loss.total_cmp(b_loss)).map(|(trial, _)| {
+            // An extended sweep may also have confirmed an earlier winner.
+            confirmations.retain(|confirmation| {
+                confirmation.task.trial().and_then(|role| role.confirms) == Some(trial.number)
+            });
+            let scores: Vec<f64> = confirmations.iter().filter_map(TrialSummary::score).collect();
+            BestTrialSummary { trial: *trial, confirmations, confirmed: confirmed_score(&scores) }
         });
-        let scores: Vec<f64> = confirmations.iter().filter_map(TrialSummary::score).collect();
-        BestTrialSummary { trial: *trial, confirmations, confirmed: confirmed_score(&scores) }
-    });
 
     Some(SweepSummary {
         task,
@@ -100,6 +101,7 @@ impl<'a> SweepSummary<'a> {
     /// Returns the complete trials by score, then the stopped ones by how far they got and by their
     /// last value, then the others by number.
     pub fn ranked(&self) -> Vec<&TrialSummary<'a>> {
+        // The sort key is ((group, order within the group), loss). Open trials lead the last group.
         let key = |trial: &TrialSummary<'_>| {
             let loss = trial
                 .value
@@ -113,7 +115,9 @@ impl<'a> SweepSummary<'a> {
         };
 
         let mut ranked: Vec<_> = self.trials.iter().map(|trial| (key(trial), trial)).collect();
-        ranked.sort_by(|(a, _), (b, _)| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+        ranked.sort_by(|((a_order, a_loss), _), ((b_order, b_loss), _)| {
+            a_order.cmp(b_order).then(a_loss.total_cmp(b_loss))
+        });
         ranked.into_iter().map(|(_, trial)| trial).collect()
     }
 

@@ -1,4 +1,7 @@
 //! Reads a trial's status and score from its task.
+//!
+//! A trial's *point* is its set of hyperparameter values. A *rung* is a training step at which the
+//! early stopping rule compares trials.
 
 use runyard_pipeline::Tune;
 use runyard_state::entity::{EarlierTrial, Task, TaskState};

@@ -1,7 +1,11 @@
 //! Decides which waiting demands get a reservation, and backfills around them.
 //!
 //! Each priority class has one reservation for a demand with GPUs and one for a demand without.
-//! Demands for which work is being preempted have theirs in addition.
+//! Demands for which work is being preempted have theirs in addition. After a long wait, another
+//! user's demand may get a *second* reservation.
+//!
+//! A *hold* is a reservation as the pass keeps it, and a *lasting* one carries over to the next pass.
+//! Nodes are given as pairs of node index and *shortfall*: how much of the request the node lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,12 +68,10 @@ impl ClassReservations {
                 nodes.iter().map(|(name, shortfall)| (name, *shortfall)).chain(promised);
             let previous_nodes = previous_nodes
                 .filter_map(|(name, shortfall)| Some((pass.view.node_index(name)?, shortfall)));
+            // Demands that have preempted work go first, then the oldest reservations.
             let age = previous.map_or(usize::MAX, |&(precedence, _)| precedence);
-            lasting.push((
-                (demand.promised_nodes.is_empty(), age, position),
-                index,
-                previous_nodes.collect(),
-            ));
+            let sort_key = (demand.promised_nodes.is_empty(), age, position);
+            lasting.push((sort_key, index, previous_nodes.collect()));
         }
 
         lasting.sort();
@@ -286,14 +288,14 @@ impl SchedulingPass<'_> {
     /// Ends the pass. Gives all withheld resources back and marks their nodes as reserved, so that
     /// wait reasons distinguish reserved resources from busy ones.
     pub(super) fn release_holds(&mut self) {
-        let mut lasting_class = None;
+        let mut lasting_priority = None;
         for (hold_index, hold) in self.holds.iter_mut().enumerate().rev() {
             // A lasting reservation goes first in the next pass, and must not overtake an earlier
             // one.
-            let class = Some(self.queue[hold.demand].priority);
-            hold.is_lasting |= class == lasting_class;
+            let priority = Some(self.queue[hold.demand].priority);
+            hold.is_lasting |= priority == lasting_priority;
             if hold.is_lasting {
-                lasting_class = class;
+                lasting_priority = priority;
             }
 
             for node in hold.nodes.iter().filter(|node| node.has_withheld) {

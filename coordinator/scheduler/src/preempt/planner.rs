@@ -33,6 +33,7 @@ pub(super) enum NodeAccess {
     Closed,
     /// All but some CPU and memory, which the reservations take as soon as they are free.
     Except {
+        /// The CPU and the memory that they take now.
         needed: [u64; 2],
         /// What they take at most. They want more once a device is freed.
         requested: [u64; 2],
@@ -109,7 +110,7 @@ impl<'a> PreemptionPlanner<'a> {
         }
         ranked.sort();
 
-        // The trials on all nodes of a gang together must not take an owner below the share.
+        // The trials on all nodes of a gang together must not take an owner below their fair share.
         let mut taken = BTreeSet::new();
         let affordable = ranked.iter().filter(|(.., victims)| {
             let is_affordable = preemptor.class.gang_size == 1 || {

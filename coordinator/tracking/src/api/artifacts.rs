@@ -10,6 +10,7 @@ use runyard_transport::task::blocking;
 use runyard_types::Digest;
 
 use super::ProjectTracking;
+use crate::commit::PointBuffer;
 use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
 use crate::snapshot::TrackingSnapshot;
@@ -45,9 +46,11 @@ impl ArtifactOwner {
                 return Err(TrackingError::Invalid(message.to_owned()));
             }
         }
-        Ok(self.locate(snapshot, path)?.1)
+        let (_, tree_path) = self.locate(snapshot, path)?;
+        Ok(tree_path)
     }
 
+    /// Returns the root of the tree that holds the owner's artifacts, and where `path` is in it.
     fn locate(
         &self,
         snapshot: &TrackingSnapshot,
@@ -155,7 +158,8 @@ impl ProjectTracking {
 
     /// Returns the tree of an artifact directory, or `None` if `path` is missing or a file.
     ///
-    /// To make it a root, take a guard first and check it with `has_tree`, as for any upload.
+    /// Garbage collection may delete the tree. To store a reference to it, take a collection guard
+    /// first and check the tree with `has_tree`, as for any upload.
     pub async fn artifact_root(
         &self,
         owner: &ArtifactOwner,
@@ -195,14 +199,12 @@ impl ProjectTracking {
         let owner = owner.clone();
         let path = limits::parse_artifact_path(path)?;
 
+        let ignore_buffered_points = |_: &PointBuffer| ();
         self.cell
-            .read(
-                |_| (),
-                move |blobs, snapshot, _| {
-                    let (root, tree_path) = owner.locate(snapshot, &path)?;
-                    read(blobs, root, blobs.find(root, &tree_path)?)
-                },
-            )
+            .read(ignore_buffered_points, move |blobs, snapshot, _| {
+                let (root, tree_path) = owner.locate(snapshot, &path)?;
+                read(blobs, root, blobs.find(root, &tree_path)?)
+            })
             .await
     }
 }

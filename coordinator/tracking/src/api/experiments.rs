@@ -91,13 +91,15 @@ impl ProjectTracking {
         }
 
         let id = id.to_owned();
-        self.commit_without_quota(move |draft| set_deleted(&mut draft.data, &id, true)).await
+        let is_deleted = true;
+        self.commit_without_quota(move |draft| set_deleted(&mut draft.data, &id, is_deleted)).await
     }
 
     /// Restores a deleted experiment, with the runs and logged models that were deleted with it.
     pub async fn restore_experiment(&self, id: &str) -> Result<(), TrackingError> {
         let id = id.to_owned();
-        self.commit_without_quota(move |draft| set_deleted(&mut draft.data, &id, false)).await
+        let is_deleted = false;
+        self.commit_without_quota(move |draft| set_deleted(&mut draft.data, &id, is_deleted)).await
     }
 }
 

@@ -1,4 +1,4 @@
-//! Removes deleted data from the tree, so that collection can free it.
+//! Removes deleted data from the project's tracking tree, so that garbage collection can free it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Creates runs, and changes all but their parameters and metrics.
+//! Creates MLflow runs, and changes all but their parameters and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -103,13 +103,15 @@ impl ProjectTracking {
                 if status != TrackedRunStatus::Running {
                     run.running_in = None;
                 } else if attempt.is_some() {
-                    // Not for a user, whose client sends the status even if it only renames the run.
+                    // A user's update must not clear this: MLflow's client sends the status even
+                    // if it only renames the run.
                     run.running_in = attempt;
                 }
                 run.status = status;
             }
 
             run.end_ms = update.end_ms.or(run.end_ms);
+            // An empty name leaves the run's name unchanged.
             run.set_tag(RUN_NAME_TAG.to_owned(), update.name.unwrap_or_default());
             Ok(draft.data.put_run(run))
         })

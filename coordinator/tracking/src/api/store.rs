@@ -84,8 +84,8 @@ pub struct ProjectTracking {
 }
 
 impl ProjectTracking {
-    /// Makes this handle write as a stage, or as a user if `origin` is `None`. What a stage creates
-    /// records it, and as with its outputs, the storage quota does not stop it.
+    /// Makes this handle write as a stage, or as a user if `origin` is `None`. Runs and models record
+    /// the stage that creates them. As with its outputs, the storage quota does not stop a stage.
     #[must_use]
     pub fn written_by(self, origin: Option<StageOrigin>) -> Self {
         Self { origin, ..self }
@@ -99,7 +99,8 @@ impl ProjectTracking {
 
     /// Checks that this writer may add data.
     pub(super) fn admit_growth(&self) -> Result<(), TrackingError> {
-        self.cell.admit(self.origin.is_none())
+        let is_subject_to_quota = self.origin.is_none();
+        self.cell.admit(is_subject_to_quota)
     }
 
     /// Commits a change that adds data.
@@ -116,7 +117,8 @@ impl ProjectTracking {
         &self,
         change: impl FnOnce(&mut CommitDraft) -> Result<T, TrackingError> + Send + 'static,
     ) -> Result<T, TrackingError> {
-        self.cell.admit(false)?;
+        let is_subject_to_quota = false;
+        self.cell.admit(is_subject_to_quota)?;
         self.cell.write(change).await
     }
 }

@@ -23,7 +23,7 @@ pub struct ArtifactUpload {
     stored_chunks: Vec<ChunkRef>,
     buffer: Vec<u8>,
     received_bytes: u64,
-    /// Keeps collection from deleting the stored chunks before the file is committed.
+    /// Keeps garbage collection from deleting the stored chunks before the file is committed.
     guard: CollectionGuard,
     _permit: OwnedSemaphorePermit,
 }

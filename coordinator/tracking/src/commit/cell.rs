@@ -1,4 +1,7 @@
-//! One project's data in memory, as requests use it.
+//! One project's MLflow tracking data in memory, as requests use it.
+//!
+//! The *host* is the replicated state, which holds the *root* digest of the project's stored tree.
+//! A run is *abandoned* if the attempt that started it ended without ending it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -140,7 +143,7 @@ impl ProjectCell {
             let blobs = self.blobs.clone();
             let read = Arc::clone(&read);
             match blocking(move || read(&blobs, &data, buffered_points)).await? {
-                // Collection may have deleted chunks that only the earlier root had.
+                // Garbage collection may have deleted chunks that only the earlier root had.
                 Err(TrackingError::Internal(message))
                     if root != self.host.root(&self.blobs.project) =>
                 {
@@ -213,6 +216,7 @@ impl ProjectCell {
         Err(changed_during_read())
     }
 
+    /// Runs `action` under the lock, or returns `None` if `visible` must be loaded first.
     pub(super) fn if_current<T>(
         self: &Arc<Self>,
         action: impl FnOnce(&mut TrackingSnapshot, &mut CellState) -> T,

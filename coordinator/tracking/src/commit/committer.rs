@@ -24,6 +24,7 @@ impl ProjectCell {
             (state.pending_points.count + state.flushing_points.count, state.has_uncommitted_ends)
         };
 
+        // Any write, even an empty one, commits what is buffered.
         if (points > 0 || has_uncommitted_ends)
             && let Err(error) = self.write(|_| Ok(())).await
             && points > 0
@@ -83,8 +84,8 @@ impl ProjectCell {
                 *committed = Some(data);
                 Ok(())
             }
-            // The proposal may still commit. The root then differs from memory, which is loaded
-            // again, and the points that were stored twice are read once.
+            // The proposal may still commit. The root then differs from the one in memory, so the
+            // project is reloaded. These points are then stored twice, but readers drop duplicates.
             Err(error) => {
                 let newer_points =
                     std::mem::replace(&mut state.pending_points, Arc::unwrap_or_clone(points));
@@ -150,8 +151,8 @@ impl ProjectCell {
     }
 }
 
-/// Flushes while points are buffered. It also watches the runs of stages, so that their attempts'
-/// outcomes are recorded before those leave the state.
+/// Flushes while points are buffered. It also watches the MLflow runs that stages have open, so that
+/// each gets its attempt's outcome before that attempt is archived.
 async fn flush_regularly(cell: Weak<ProjectCell>) {
     loop {
         tokio::time::sleep(FLUSH_INTERVAL).await;

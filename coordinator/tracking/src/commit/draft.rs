@@ -9,7 +9,8 @@ use crate::storage::{ProjectBlobs, TreeEditor, append_run_points};
 
 /// The committed data with the changes of a group of writes. No reader sees it until it is committed.
 ///
-/// If a write fails, `data` is rolled back. A write therefore changes the rest as its last step.
+/// If a write fails, only `data` is rolled back. A write must therefore change `tree` and add points
+/// as its last step.
 #[derive(Debug)]
 pub(crate) struct CommitDraft {
     pub(crate) data: TrackingSnapshot,
@@ -29,7 +30,7 @@ impl CommitDraft {
         self.points.merge(points);
     }
 
-    /// Holds the guard of chunks that were stored before this commit began.
+    /// Keeps garbage collection away from chunks that were stored before this commit began.
     pub(crate) fn keep_until_committed(&mut self, guard: CollectionGuard) {
         self.guards.push(guard);
     }
@@ -50,8 +51,8 @@ impl CommitDraft {
         Ok(())
     }
 
-    /// Stores the new tree. The guards protect its new chunks, and must outlast the proposal of its
-    /// root. All its other chunks are below the previous root. Blocks.
+    /// Stores the new tree. The guards protect its new chunks from garbage collection, and must
+    /// outlast the proposal of its root. The previous root protects all its other chunks. Blocks.
     pub(super) fn store(self) -> Result<(TrackingSnapshot, Vec<CollectionGuard>), TrackingError> {
         let Self { mut data, mut tree, points, guards } = self;
         for (run_id, points) in points.runs {

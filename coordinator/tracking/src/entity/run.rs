@@ -16,7 +16,7 @@ pub const PARENT_RUN_TAG: &str = "mlflow.parentRunId";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StageOrigin {
     pub attempt: AttemptKey,
-    /// The UID of the attempt's pipeline run.
+    /// The unique ID of the attempt's pipeline run.
     pub run_uid: Uid,
 }
 

@@ -17,6 +17,10 @@ use crate::error::TrackingError;
 use crate::limits;
 use crate::snapshot::TrackingSnapshot;
 
+/// The directions for [`SearchQuery::then_by`].
+const ASCENDING: bool = true;
+const DESCENDING: bool = false;
+
 const RUN_SCHEMA: SearchSchema = SearchSchema {
     text_attributes: &["run_id", "run_name", "user_id", "status", "artifact_uri"],
     number_attributes: &["start_time", "end_time"],
@@ -125,7 +129,7 @@ impl RunSearch {
                 && query.filter.iter().all(|term| run_matches(run, term))
         });
 
-        let order = query.clone().then_by("start_time", false);
+        let order = query.clone().then_by("start_time", DESCENDING);
         let sorted_runs = order.sort(runs, |run, field| run_field(run, field));
         self.page.select(sorted_runs.into_iter().cloned())
     }
@@ -168,9 +172,9 @@ impl ExperimentSearch {
     ) -> Result<SearchPage<Arc<Experiment>>, TrackingError> {
         let mut query = SearchQuery::parse(&self.filter, &self.order_by, &EXPERIMENT_SCHEMA)?;
         query = if query.order.is_empty() {
-            query.then_by("creation_time", false).then_by("experiment_id", true)
+            query.then_by("creation_time", DESCENDING).then_by("experiment_id", ASCENDING)
         } else {
-            query.then_by("experiment_id", false)
+            query.then_by("experiment_id", DESCENDING)
         };
 
         let experiments = data.experiments().filter(|experiment| {
@@ -205,6 +209,7 @@ impl ModelSearch {
     ) -> Result<SearchPage<Arc<LoggedModel>>, TrackingError> {
         limits::check_count("order_by clauses", self.order_by.len(), limits::ORDER_TERMS_MAX)?;
         limits::check_count("datasets", self.datasets.len(), limits::FILTER_TERMS_MAX)?;
+        // Only the filter: the order of models has another form, and is applied below.
         let query = SearchQuery::parse(&self.filter, &[], &MODEL_SCHEMA)?;
 
         let experiment_ids: BTreeSet<&String> = self.experiment_ids.iter().collect();

@@ -71,6 +71,7 @@ impl TrackingSnapshot {
         self.runs.update(run_id, |run| {
             let old_count = run.metrics.len();
             points.iter().for_each(|point| run.record_point(key, *point));
+            // The added memory, which the table accounts for.
             (run.metrics.len() - old_count) * METRIC_BYTES
         });
     }

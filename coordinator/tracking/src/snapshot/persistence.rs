@@ -35,9 +35,10 @@ impl TrackingSnapshot {
         let mut data = root.map_or_else(|| Ok(Self::default()), |root| Self::read(blobs, root))?;
         data.memory_bytes_max = memory_bytes_max;
         if data.experiments.get(Experiment::DEFAULT_ID).is_none() {
+            let (created_ms, page) = (0, 0);
             let default_experiment =
-                Experiment::new(Experiment::DEFAULT_ID.into(), "Default".into(), 0);
-            data.experiments.insert(0, Arc::new(default_experiment));
+                Experiment::new(Experiment::DEFAULT_ID.into(), "Default".into(), created_ms);
+            data.experiments.insert(page, Arc::new(default_experiment));
         }
 
         let loaded_data = data.clone();

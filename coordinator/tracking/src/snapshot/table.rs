@@ -31,6 +31,7 @@ pub(super) trait StoredRecord: Clone + Serialize + DeserializeOwned + Send + Syn
 /// Records by key. A new record joins the last page, and stays in it.
 #[derive(Debug, Clone)]
 pub(super) struct RecordTable<V> {
+    /// Each record with the number of its page.
     records: RedBlackTreeMapSync<String, (u32, Arc<V>)>,
     /// The keys, by page.
     keys_by_page: RedBlackTreeSetSync<(u32, String)>,
@@ -173,6 +174,7 @@ impl<V: StoredRecord> RecordTable<V> {
         while let Some((node, depth)) = dirs.pop() {
             for entry in blobs.entries(node)?.iter() {
                 match entry.kind {
+                    // Deeper directories hold the records' own files, not pages.
                     DirEntryKind::Dir(subdir) if depth < 2 => dirs.push((subdir, depth + 1)),
                     DirEntryKind::File { content, .. } => {
                         let page = entry.name.strip_suffix(PAGE_SUFFIX);

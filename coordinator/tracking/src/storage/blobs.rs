@@ -15,6 +15,8 @@ use crate::error::TrackingError;
 
 const CACHED_CHUNK_BYTES_MAX: usize = 32 << 10;
 const GENERATION_BYTES: usize = 8 << 20;
+/// The estimated memory of a cache entry besides its data.
+const CACHE_ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// A path in a tree, as its valid names.
 #[derive(Debug, Clone, Default)]
@@ -64,7 +66,7 @@ impl CacheGenerations {
             self.young_bytes = 0;
         }
 
-        self.young_bytes += data.len() + 128;
+        self.young_bytes += data.len() + CACHE_ENTRY_OVERHEAD_BYTES;
         // Copy the data, which may be a slice of a much larger buffer.
         self.young.insert(key, Bytes::copy_from_slice(data));
     }
@@ -88,7 +90,7 @@ impl ChunkSource for ProjectBlobs {
         }
 
         let data = self.store.read_chunk(&self.project, id).map_err(|error| match error {
-            // Only the writer knows the newest chunks.
+            // Only the blob store's writer, which is the leader, knows the newest chunks.
             StoreError::NotFound(_) if !self.store.is_writer() => TrackingError::Unavailable(
                 "only the leader can read the newest tracking data; try again".to_owned(),
             ),
@@ -113,7 +115,7 @@ impl ProjectBlobs {
     }
 
     /// Stores chunks durably, or records their use if the store has them. The cache never stands in
-    /// for this, because collection may have deleted a cached chunk.
+    /// for this, because garbage collection may have deleted a cached chunk.
     pub(crate) fn put(&self, chunks: Vec<Chunk>) -> Result<(), TrackingError> {
         self.store.put_chunks(&self.project, chunks.clone())?;
         let mut cache = self.cache();

@@ -37,7 +37,8 @@ pub(crate) fn append_run_points(
         if parse_name(name).is_none_or(|(_, count)| count >= merge_limit) {
             break;
         }
-        match read_points(&tree.blobs, *file, |_| true, &mut points) {
+        let all_metrics = |_: &String| true;
+        match read_points(&tree.blobs, *file, all_metrics, &mut points) {
             Ok(()) => merged_files.push(dir.clone().join(name)),
             // A damaged file must not keep the run from logging.
             Err(TrackingError::Internal(_)) => break,

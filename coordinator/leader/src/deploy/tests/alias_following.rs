@@ -9,7 +9,7 @@ use runyard_state::{AdvanceRevision, Deploy, Rollback, SetAlias, check_invariant
 use runyard_types::ModelName;
 
 use super::*;
-use crate::deploy::follow_alias;
+use crate::deploy::follow_alias_command;
 
 const VERSIONS: u32 = 3;
 /// Simulated time between commands.
@@ -151,7 +151,7 @@ impl DeployFixture {
     /// Runs one round: the gateways report, and the leader applies the commands that are due.
     fn pass(&mut self) {
         let deployment = self.now();
-        let mut commands = Vec::from_iter(follow_alias(&self.state, &deployment));
+        let mut commands = Vec::from_iter(follow_alias_command(&self.state, &deployment));
         for revision in deployment.revisions.iter().filter(|r| r.state.wants_replicas()) {
             let version = revision.spec.model_version;
             let is_starting = revision.state == RevisionState::Starting;

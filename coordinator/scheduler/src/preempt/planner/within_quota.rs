@@ -34,6 +34,7 @@ impl PreemptionPlanner<'_> {
         lacking: u64,
     ) -> Option<Vec<usize>> {
         let size = |trial: usize| self.candidates[trial].gpu_thousandths;
+        // Sorts by the reason for preempting a trial, then by the work that it would lose.
         let ranked = self.by_node.values().flatten().filter_map(|&trial| {
             let attempt = &self.running[trial];
             if attempt.trial.is_none() || attempt.attempt.task.project != preemptor.task.project {
