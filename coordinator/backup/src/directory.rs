@@ -162,7 +162,8 @@ pub fn create_scheduled(
         Ok(summary) => summary,
         Err(_) => {
             dir.remove_unfinished(|_| true)?;
-            dir.create(&file, |out| write(store, identity, view, 0, out))?;
+            let staleness_ms = 0;
+            dir.create(&file, |out| write(store, identity, view, staleness_ms, out))?;
             dir.verify(&file).map_err(io::Error::other)?
         }
     };

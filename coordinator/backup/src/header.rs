@@ -7,17 +7,20 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSummary {
     /// The cluster's ID.
+    #[serde(rename = "group")]
     pub group: String,
     /// The cluster's generation, which increases with each restore and recovery.
     pub generation: u64,
     /// ID of the coordinator that wrote the backup.
     pub peer: String,
     /// Index of the last Raft log entry that the backup includes.
+    #[serde(rename = "index")]
     pub index: u64,
     /// When the backup was written, by the writing coordinator's clock.
     pub saved_ms: u64,
     /// Upper bound on how stale the state was when it was written; 0 if it included every
     /// acknowledged change.
+    #[serde(rename = "age_ms")]
     pub age_ms: u64,
     pub state_version: u32,
     /// Version of the binary that wrote the backup.
@@ -29,6 +32,7 @@ pub struct BackupSummary {
     pub deployments: u64,
     pub store: StoreSummary,
     /// ID of the encryption key (the sealing key) that decrypts the backup.
+    #[serde(rename = "key")]
     pub key: String,
 }
 
@@ -40,6 +44,7 @@ pub struct StoreSummary {
     /// Whether the blob directory is shared by the cluster's coordinators.
     pub shared: bool,
     /// Number of blob references in the state. `verify --blobs` checks each of them.
+    #[serde(rename = "references")]
     pub references: u64,
 }
 

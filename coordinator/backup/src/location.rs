@@ -57,7 +57,7 @@ impl BackupDir {
         self.files.location().folder().is_some()
     }
 
-    fn key(&self, name: &str) -> String {
+    fn name_in_store(&self, name: &str) -> String {
         if self.subdir.is_empty() { name.to_owned() } else { format!("{}/{name}", self.subdir) }
     }
 
@@ -88,7 +88,7 @@ impl BackupDir {
             return BackupReader::open(&path);
         }
 
-        let Some(data) = self.files.get(&self.key(name))? else {
+        let Some(data) = self.files.get(&self.name_in_store(name))? else {
             // A missing bucket looks like a missing object, except to a listing.
             self.names()?;
             return Err(self.not_found_error(name));
@@ -99,13 +99,14 @@ impl BackupDir {
     /// Returns a backup's summary, without reading the rest of it.
     pub(crate) fn inspect(&self, name: &str) -> Result<BackupSummary, BackupError> {
         if !self.is_local()
-            && let Some(start) = self.files.get_start(&self.key(name), HEADER_BYTES)?
+            && let Some(start) = self.files.get_start(&self.name_in_store(name), HEADER_BYTES)?
             && let Ok((header, _)) =
                 BackupReader::from_reader(name.as_ref(), Box::new(Cursor::new(start)))
         {
             return Ok(header.summary);
         }
-        Ok(self.open(name)?.0.summary)
+        let (header, _) = self.open(name)?;
+        Ok(header.summary)
     }
 
     /// Reads a whole backup to verify its checksums.
@@ -123,7 +124,7 @@ impl BackupDir {
         let Some(root) = self.files.location().folder() else {
             let mut data = Vec::new();
             write(&mut data)?;
-            return self.files.put(&self.key(name), data).map_err(io::Error::other);
+            return self.files.put(&self.name_in_store(name), data).map_err(io::Error::other);
         };
 
         let folder = self.path();
@@ -159,7 +160,7 @@ impl BackupDir {
     }
 
     pub(crate) fn remove(&self, name: &str) -> Result<(), BackupError> {
-        self.files.delete(&self.key(name))?;
+        self.files.delete(&self.name_in_store(name))?;
         tracing::info!(file = %self.path().join(name).display(), "old backup removed");
         Ok(())
     }

@@ -127,9 +127,11 @@ pub fn restore(
     };
 
     let mut state = reencrypt_state(&key, &summary.group, loaded.state);
-    state.rebootstrap(None);
-    // The operator chooses the store, and the target of the last move may be what was lost. Only a
-    // coordinator that had not followed that move yet still has to.
+    let surviving_peer = None;
+    state.rebootstrap(surviving_peer);
+    // Forget the last blob store migration: the operator chooses the store, and the migration's
+    // target may be what was lost. Keep it only if the backup's coordinator still used the old store,
+    // and so has yet to switch.
     if summary.store.dir != state.blob_move.from {
         state.blob_move = Default::default();
     }
@@ -160,7 +162,8 @@ pub fn restore(
 
 /// Returns the shared store of the cluster that is restored from the backup at `path`.
 fn shared_store(path: &Path, summary: &BackupSummary) -> Result<Option<BlobLocation>, BackupError> {
-    // A backup that was moved to a bucket along with the blobs still names their old place.
+    // A backup that was moved to a bucket along with the blobs still names their old place. Its own
+    // path, `STORE/backups/FILE`, gives the new one.
     let store = path.ancestors().nth(2).and_then(|store| parse_location(store).ok());
     if let Some(bucket) = store.filter(|store| store.folder().is_none())
         && is_owned_by(&StoreFiles::from_environment(&bucket)?, &summary.group)?

@@ -1,5 +1,5 @@
-//! The backups whose blobs collection spares: the scheduled ones, and a copy of each that
-//! `runyard backup save` has recently downloaded.
+//! The backups whose blobs are protected from garbage collection: the scheduled ones, and a copy of
+//! each that `runyard backup save` has recently downloaded.
 
 use std::io;
 
@@ -47,7 +47,8 @@ pub fn retain_saved_backup(
     let dir = saved_backups(store);
     let until = TimestampMs(now.0.saturating_add(RETENTION_MS));
     let name = format!("{}-{}{SUFFIX}", name_prefix(until), ulid::Ulid::generate());
-    dir.create(&name, |out| write(store, identity, view, 0, out))?;
+    let staleness_ms = 0;
+    dir.create(&name, |out| write(store, identity, view, staleness_ms, out))?;
     dir.verify(&name).map_err(io::Error::other)?;
     Ok(until)
 }

@@ -31,7 +31,7 @@ const EXAMPLES_MAX: usize = 10;
 pub fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
     match BackupDir::split_url(path)? {
         Some((dir, name)) => dir.inspect(&name),
-        None => Ok(BackupReader::open(path)?.0.summary),
+        None => BackupReader::open(path).map(|(header, _)| header.summary),
     }
 }
 
@@ -43,6 +43,7 @@ pub struct VerifiedBackup {
     pub state_bytes: u64,
     /// Whether the MAC was verified and the CA's private key decrypted. `false` if no key was
     /// given.
+    #[serde(rename = "opened")]
     pub opened: bool,
     /// The result of the blob check, or `None` if no store was given.
     pub blobs: Option<BlobCheckReport>,
@@ -189,8 +190,8 @@ fn check_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError
     Ok(report)
 }
 
-/// Like [`BlobStore::has_tree`], without the limits on uploads, which a project's tracking data can
-/// outgrow.
+/// Like [`BlobStore::has_tree`], without the limits on uploads, which a project's experiment
+/// tracking data can outgrow.
 fn has_tree_of_any_size(
     store: &BlobStore,
     project: &ProjectName,
@@ -220,6 +221,7 @@ fn is_stored(
         BlobKind::Tree => has_tree_of_any_size(store, project, digest),
         BlobKind::Blob => Ok(store.find_missing(project, &[digest]).is_empty()),
         BlobKind::Manifest => {
+            // A log's manifests form a chain, in which `before` names the next older one.
             let mut next = Some(digest);
             while let Some(digest) = next {
                 let bytes = match store.get_blob(project, &digest) {

@@ -11,12 +11,13 @@ use runyard_support::{VERSION, error_chain, wall_ms};
 use crate::format::BackupWriter;
 use crate::header::{BackupHeader, BackupSummary, StoreSummary};
 
-/// Writes a backup of `view` to `out`.
+/// Writes a backup of `view` to `out`. `staleness_ms` bounds how far `view` may lag behind the
+/// acknowledged changes.
 pub fn write(
     store: &BlobStore,
     identity: &ClusterIdentity,
     view: &StateView,
-    age_ms: u64,
+    staleness_ms: u64,
     out: impl io::Write,
 ) -> io::Result<()> {
     let authorities = identity.authorities();
@@ -27,7 +28,7 @@ pub fn write(
     let encrypted_ca_key = key.encrypt(&identity.id, ca.key_der()).map_err(io::Error::other)?;
 
     let header = BackupHeader {
-        summary: summary(store, identity, view, age_ms, key.id()),
+        summary: summary(store, identity, view, staleness_ms, key.id()),
         ca_pem: ca.to_pem(),
         ca_key: hex::encode(encrypted_ca_key),
     };
@@ -43,7 +44,7 @@ fn summary(
     store: &BlobStore,
     identity: &ClusterIdentity,
     view: &StateView,
-    age_ms: u64,
+    staleness_ms: u64,
     key_id: String,
 ) -> BackupSummary {
     let state = &view.state;
@@ -57,7 +58,7 @@ fn summary(
         peer: format!("{:016x}", identity.peer),
         index: view.index,
         saved_ms: wall_ms(),
-        age_ms,
+        age_ms: staleness_ms,
         state_version: state.version,
         version: VERSION.to_owned(),
         runs: count(state.runs.size()),

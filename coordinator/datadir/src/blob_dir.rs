@@ -21,7 +21,8 @@ use crate::store_marker::move_number;
 struct BlobDirSetting {
     /// A path or an `s3://` URL.
     dir: PathBuf,
-    /// The locations that `cluster move-blobs` has left, each with the number of that move.
+    /// The locations that the blobs were migrated from with `cluster move-blobs`, each with the
+    /// sequence number of that migration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     moved_from: Vec<(String, u64)>,
 }
@@ -49,8 +50,8 @@ pub fn recorded_location(data_dir: &Path) -> Result<Option<BlobLocation>, InitEr
 
 /// Returns the shared blob store to start with, given the value of `--blobs`.
 ///
-/// A coordinator restarts with its old flags after a move, so a location that the blobs have left
-/// is ignored, unless they have been copied back there. Blocks.
+/// A coordinator restarts with its old flags after a migration, so a location that the blobs have
+/// left is ignored, unless they have been copied back there. Blocks.
 pub fn startup_location(
     data_dir: &Path,
     flag: Option<BlobLocation>,
@@ -59,9 +60,9 @@ pub fn startup_location(
     let moved_from = read(path(data_dir))?.unwrap_or_default().moved_from;
 
     let departure = moved_from.iter().rfind(|(location, _)| *location == flag.to_string());
-    let stored_move_number =
+    let stored_migration_number =
         || StoreFiles::from_environment(&flag).and_then(|files| move_number(&files));
-    if departure.is_some_and(|(_, number)| stored_move_number().unwrap_or(0) < *number) {
+    if departure.is_some_and(|(_, number)| stored_migration_number().unwrap_or(0) < *number) {
         tracing::warn!(%flag, "ignoring --blobs, because the blobs have been moved; remove the flag");
         return recorded_location(data_dir);
     }
@@ -78,12 +79,12 @@ fn read(path: PathBuf) -> Result<Option<BlobDirSetting>, InitError> {
 }
 
 /// Durably records the blob store's location. Needs no free disk space if it is already recorded or
-/// was [prepared](prepare).
+/// was [prepared](prepare_location_record).
 pub fn record_location(data_dir: &Path, location: &BlobLocation) -> Result<(), InitError> {
     commit(data_dir, &setting_with_location(data_dir, location))
 }
 
-/// Durably records that move `number` has taken the blobs from one shared store to another.
+/// Durably records that migration `number` has taken the blobs from one shared store to another.
 pub fn record_move(
     data_dir: &Path,
     from: &BlobLocation,

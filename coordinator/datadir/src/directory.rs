@@ -15,11 +15,13 @@ use crate::error::InitError;
 pub struct ServerIdentity {
     pub(crate) format: u32,
     /// The cluster's ID.
+    #[serde(rename = "group")]
     pub group: String,
+    /// This coordinator's ID.
     pub peer: u64,
     /// The cluster's initial Raft voters. Empty in a single-coordinator cluster that predates this
     /// field.
-    #[serde(default)]
+    #[serde(default, rename = "founders")]
     pub founders: Vec<u64>,
     pub ca_pem: String,
     /// ID and hash of the initial token, which the first start adds to the state. Only the

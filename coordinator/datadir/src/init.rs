@@ -147,7 +147,8 @@ pub fn init_cluster_with_ca(
     prepare(dir)?;
     clear_unfinished(dir)?;
     let sealing_key = EncryptionKey::generate().map_err(|_| InitError::Random)?;
-    bootstrap_first_coordinator(dir, &cluster_id, &ca, &sealing_key, 1, None)
+    let (generation, state) = (1, None);
+    bootstrap_first_coordinator(dir, &cluster_id, &ca, &sealing_key, generation, state)
 }
 
 /// Initializes `dir` as a cluster's first coordinator and generates the initial admin token.
@@ -203,10 +204,10 @@ pub fn bootstrap_peer(dir: &Path, bootstrap: &PeerBootstrap<'_>) -> Result<(), I
         segment_bytes: SEGMENT_BYTES,
     };
     let log_dir = raft_dir(dir);
-    let is_founder = bootstrap.founders.contains(&bootstrap.peer);
+    let is_initial_voter = bootstrap.founders.contains(&bootstrap.peer);
     let result = match bootstrap.state {
         Some(state) => runyard_consensus::init_from_snapshot(&log_dir, &OsDisk, &config, state),
-        None if is_founder => runyard_consensus::init(&log_dir, &OsDisk, &config),
+        None if is_initial_voter => runyard_consensus::init(&log_dir, &OsDisk, &config),
         None => runyard_consensus::init_joining(&log_dir, &OsDisk, &config),
     };
     result.map_err(|source| InitError::Log { dir: dir.to_owned(), source })?;

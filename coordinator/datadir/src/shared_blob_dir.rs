@@ -99,7 +99,8 @@ fn how_to_find(dir: &str) -> String {
 const PROJECTS_DIR: &str = "projects";
 
 /// Connects to a shared store with the process's credentials, and checks that it works. A full
-/// store passes, because its blobs must stay readable and collection must be able to run. Blocks.
+/// store passes, because its blobs must stay readable and garbage collection must be able to run.
+/// Blocks.
 pub fn connect(location: &BlobLocation) -> Result<StoreFiles, SharedBlobDirError> {
     let files = StoreFiles::from_environment(location).map_err(access_error(location))?;
     match files.probe() {
@@ -113,8 +114,8 @@ fn access_error(location: &BlobLocation) -> impl Fn(StoreError) -> SharedBlobDir
     move |source| SharedBlobDirError::Access { dir: location.to_string(), source: Box::new(source) }
 }
 
-/// Fails if a prefix of a bucket holds other data. A later move would copy that data, and report
-/// that the prefix can be deleted.
+/// Fails if a prefix of a bucket holds other data. A later migration to another store would copy
+/// that data, and report that the prefix can be deleted.
 fn check_unused(files: &StoreFiles) -> Result<(), SharedBlobDirError> {
     let location = files.location();
     if location.folder().is_some() {
@@ -137,7 +138,8 @@ pub struct SharedDirSetup<'a> {
     pub is_sole_member: bool,
     /// Whether the state references any blobs.
     pub has_blobs: bool,
-    /// The move number to record in a store that this setup completes.
+    /// The sequence number of the blob store migration, to record in a store that this setup
+    /// completes.
     pub move_number: u64,
 }
 
@@ -170,6 +172,7 @@ impl SharedDirSetup<'_> {
             previous.filter(|previous| is_recorded || !has_local_blobs || !is_incoming(previous));
 
         let store_has_blobs = || files.has_blobs().map_err(access_error(location));
+        // `Incoming` means that this cluster has begun to copy blobs there, but has not finished.
         match self.ownership(files)? {
             Ours if has_local_blobs && previous.is_none() && self.is_sole_member => {
                 return Err(SharedBlobDirError::BlobsInBoth {
@@ -244,7 +247,8 @@ impl SharedDirSetup<'_> {
         record_location(self.data_dir, to.location())?;
 
         let copy = StoreCopy { from: &from, to, in_use: false };
-        copy.run(|_| true).map_err(|source| SharedBlobDirError::Copy {
+        let should_continue = |_| true;
+        copy.run(should_continue).map_err(|source| SharedBlobDirError::Copy {
             local: local.to_owned(),
             dir: to.location().to_string(),
             source: Box::new(source),
@@ -264,7 +268,7 @@ impl SharedDirSetup<'_> {
         }
     }
 
-    /// Marks `to` as the target of a move from `from`. It must not contain blobs yet.
+    /// Marks `to` as the target of a migration from `from`. It must not contain blobs yet.
     pub fn claim(&self, from: &BlobLocation, to: &StoreFiles) -> Result<(), SharedBlobDirError> {
         let location = to.location();
         match self.ownership(to)? {
@@ -280,7 +284,8 @@ impl SharedDirSetup<'_> {
         }
     }
 
-    /// Checks that `files` is the store that another coordinator has [claimed](Self::claim).
+    /// Checks that `files` is the store that another coordinator has
+    /// [claimed](Self::claim_migration_target).
     pub fn check_claimed(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
         match self.ownership(files)? {
             StoreOwnership::Incoming | StoreOwnership::Ours => Ok(()),
@@ -288,7 +293,7 @@ impl SharedDirSetup<'_> {
         }
     }
 
-    /// Completes a move by marking `files` as the cluster's blob store.
+    /// Completes a migration by marking `files` as the cluster's blob store.
     pub fn finish(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
         mark_owned(files, self.cluster_id, self.move_number).map_err(access_error(files.location()))
     }

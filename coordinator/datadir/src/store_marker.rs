@@ -1,9 +1,10 @@
-//! The marker files that say which cluster owns a shared blob store, and which move filled it.
+//! The marker files that say which cluster owns a shared blob store, and which migration
+//! (`runyard cluster move-blobs`) filled it.
 //!
 //! ```text
 //! group          the cluster's ID; a coordinator that does not see it is looking at another store
 //! coming/group   the same, while blobs are being copied here
-//! move           the number of the move from another shared store that filled this one
+//! move           the sequence number of the migration from another shared store to this one
 //! ```
 
 use std::path::Path;
@@ -14,12 +15,12 @@ use runyard_blobs::store::StoreFiles;
 const OWNER: &str = "group";
 pub(crate) const INCOMING_DIR: &str = "coming";
 const INCOMING_OWNER: &str = "coming/group";
-const MOVE_NUMBER: &str = "move";
+const MIGRATION_NUMBER: &str = "move";
 /// The names in the top directory of a store.
 const STORE_ENTRIES: [&str; 10] = [
     OWNER,
     INCOMING_DIR,
-    MOVE_NUMBER,
+    MIGRATION_NUMBER,
     "format",
     "writers",
     "probe",
@@ -71,10 +72,10 @@ pub(crate) fn mark_incoming(files: &StoreFiles, cluster_id: &str) -> Result<(), 
 pub(crate) fn mark_owned(
     files: &StoreFiles,
     cluster_id: &str,
-    number: u64,
+    migration_number: u64,
 ) -> Result<(), StoreError> {
-    if number > move_number(files)? {
-        files.put(MOVE_NUMBER, format!("{number}\n"))?;
+    if migration_number > move_number(files)? {
+        files.put(MIGRATION_NUMBER, format!("{migration_number}\n"))?;
     }
     files.put(OWNER, format!("{cluster_id}\n"))?;
 
@@ -86,9 +87,9 @@ pub(crate) fn mark_owned(
     Ok(())
 }
 
-/// Returns the number of the move that filled the store, or 0 if there was none.
+/// Returns the sequence number of the migration that filled the store, or 0 if there was none.
 pub fn move_number(files: &StoreFiles) -> Result<u64, StoreError> {
-    let marker = files.get(MOVE_NUMBER)?;
+    let marker = files.get(MIGRATION_NUMBER)?;
     Ok(marker.and_then(|text| String::from_utf8_lossy(&text).trim().parse().ok()).unwrap_or(0))
 }
 

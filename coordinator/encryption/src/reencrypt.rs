@@ -45,6 +45,7 @@ pub fn reencrypt_state(key: &EncryptionKey, cluster_id: &str, mut state: State) 
     let bundle = state.authorities.as_deref();
     let bundle =
         bundle.filter(|bundle| current_key.decrypt(cluster_id, &bundle.active.key.0).is_none());
+    // `key` decrypts with its previous keys too, but encrypts only with the current one.
     if let Some(Ok(reencrypted)) =
         bundle.map(|bundle| reencrypt_ca_bundle(bundle, cluster_id, key, key))
     {

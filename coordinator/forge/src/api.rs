@@ -21,7 +21,7 @@ pub(crate) struct ApiClient {
     base: Url,
     token: Option<String>,
     headers: HeaderMap,
-    budget: TokenBudget,
+    rate_limiter: TokenBudget,
 }
 
 /// One API call. `operation` completes "failed to …", and `path` is relative to the API's URL.
@@ -79,8 +79,8 @@ impl ApiClient {
             headers.insert("authorization", value);
         }
 
-        let budget = TokenBudget::new(&base, token);
-        Ok(Self { kind, base, token: token.map(str::to_owned), headers, budget })
+        let rate_limiter = TokenBudget::new(&base, token);
+        Ok(Self { kind, base, token: token.map(str::to_owned), headers, rate_limiter })
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(
@@ -135,7 +135,7 @@ impl ApiClient {
 
     fn admit(&self, operation: &str, method: &Method) -> Result<(), ForgeError> {
         let is_limited_write = self.kind == ForgeKind::GitHub && method != Method::GET;
-        self.budget.admit(is_limited_write).map_err(|wait| {
+        self.rate_limiter.admit(is_limited_write).map_err(|wait| {
             let seconds = wait.as_secs() + 1;
             let cause = format!("{}'s rate limit allows no request for {seconds}s", self.kind);
             ForgeError::rate_limited(operation, cause, wait)
@@ -150,7 +150,7 @@ impl ApiClient {
         }
 
         if let Some(wait) = requested_wait(response) {
-            self.budget.pause(wait);
+            self.rate_limiter.pause(wait);
             return ForgeError::rate_limited(operation, cause, wait);
         }
 

@@ -90,6 +90,7 @@ impl Forge {
 
     /// Returns whether the comment's author may push to the repository now.
     pub async fn author_can_write(&self, comment: &Comment) -> Result<bool, ForgeError> {
+        // The account was deleted, or is not a user of this forge.
         if comment.author_id == 0 {
             return Ok(false);
         }

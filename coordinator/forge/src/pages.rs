@@ -128,7 +128,7 @@ impl PageReader {
     fn store(&self, path: String, page: CachedPage) {
         let mut cache = self.lock();
         let bytes: usize = cache.values().map(|entry| entry.bytes).sum();
-        // Most entries then belong to closed pull requests. The rest cost one request each.
+        // In a full cache, most entries belong to closed pull requests. The rest cost one request each.
         if cache.len() >= CACHED_PAGES_MAX || bytes > BYTES_MAX {
             cache.clear();
         }

@@ -63,6 +63,7 @@ impl Fetcher<'_> {
     ) -> Result<(), GitError> {
         let Some((_, any_commit)) = ref_commits.first() else { return Ok(()) };
         match self.fetch_missing_refs(ref_commits, any_commit).await {
+            // An unrecognized failure may come from a damaged repository, so start with an empty one.
             Err(error) if error.kind == GitErrorKind::Other => {
                 self.repository.clear(&error).await?;
                 self.fetch_missing_refs(ref_commits, any_commit).await
@@ -88,7 +89,8 @@ impl Fetcher<'_> {
         let mut result = self.fetch(any_commit, names.iter().map(refspec).collect(), &[]).await;
         if is_kind(&result, GitErrorKind::RefGone) {
             // One deleted ref fails the whole fetch.
-            let remote_refs = list_refs(self.connector, &[]).await?;
+            let no_patterns = [];
+            let remote_refs = list_refs(self.connector, &no_patterns).await?;
             names.retain(|name| remote_refs.refs.contains_key(name));
             result = self.fetch(any_commit, names.iter().map(refspec).collect(), &[]).await;
         }
@@ -138,7 +140,8 @@ impl Fetcher<'_> {
         Ok(self.repository.present_commits(&[commit]).await?.contains(commit))
     }
 
-    /// Runs one `git fetch`. `commit` determines the object format.
+    /// Runs one `git fetch` with the extra `flags`. `commit` determines the object format (SHA-1 or
+    /// SHA-256).
     async fn fetch(&self, commit: &str, refspecs: String, flags: &[&str]) -> Result<(), GitError> {
         if refspecs.is_empty() {
             return Ok(());

@@ -45,14 +45,14 @@ impl BareRepository {
 
         let output = String::from_utf8_lossy(&output);
         let fields: Vec<&str> = output.split('\0').collect();
-        let commits =
-            fields.as_chunks().0.iter().map(|&[id, author, time, subject, message]| Commit {
-                id: id.to_owned(),
-                author: author.to_owned(),
-                subject: subject.to_owned(),
-                message: message.trim_end().to_owned(),
-                time_ms: time.parse::<u64>().unwrap_or(0).saturating_mul(1000),
-            });
+        let (records, _) = fields.as_chunks();
+        let commits = records.iter().map(|&[id, author, time, subject, message]| Commit {
+            id: id.to_owned(),
+            author: author.to_owned(),
+            subject: subject.to_owned(),
+            message: message.trim_end().to_owned(),
+            time_ms: time.parse::<u64>().unwrap_or(0).saturating_mul(1000),
+        });
         Ok(commits.collect())
     }
 

@@ -36,6 +36,7 @@ impl CheckoutWriter<'_> {
             return Ok(());
         }
 
+        // A fork's commit may use only the LFS server that a commit of the repository itself names.
         if let Some(trusted_tree) = work_tree.trusted_tree().await? {
             let trusted_config = trusted_tree.config(&work_tree.repository, ".lfsconfig").await?;
             if configured_server(&trusted_config) != configured_server(&config) {
@@ -181,7 +182,7 @@ impl CheckoutWriter<'_> {
         let tree = work_tree.repository.git(OPERATION).args(["mktree"]).stdin(lines).run().await?;
         let tree = String::from_utf8_lossy(&tree);
 
-        let fetch = |token_scope: &str| {
+        let fetch_command = |token_scope: &str| {
             let mut command = work_tree
                 .repository
                 .git(OPERATION)
@@ -199,13 +200,14 @@ impl CheckoutWriter<'_> {
             self.connector.connect(command, server, Some(token_scope))
         };
 
-        // Forges return an Authorization header for each download, and refuse a request with two.
-        // Other servers expect the token again.
+        // Forges return an Authorization header for each download, and refuse a request with two, so the
+        // token first goes only to the batch API. Other servers expect it with the downloads too.
         let batch_path = format!("{}/objects/batch", server.path.trim_end_matches('/'));
-        let mut result = fetch(&batch_path)?.run().await;
+        let mut result = fetch_command(&batch_path)?.run().await;
         let is_refused = result.as_ref().is_err_and(|error| error.kind == GitErrorKind::Credential);
         if is_refused && self.connector.has_token_for(server) {
-            result = fetch("")?.run().await;
+            let all_paths = "";
+            result = fetch_command(all_paths)?.run().await;
         }
         result.map(drop).map_err(|error| self.connector.refine_credential_error(server, error))
     }

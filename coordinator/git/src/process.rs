@@ -213,7 +213,8 @@ impl GitCommand {
             _ => {
                 let stderr = if stderr.is_empty() { status.to_string() } else { stderr };
                 let stderr = redact(&stderr, self.secrets.as_deref().unwrap_or_default());
-                Err(diagnose(operation, &stderr, self.secrets.is_some()))
+                let is_remote = self.secrets.is_some();
+                Err(diagnose(operation, &stderr, is_remote))
             }
         }
     }

@@ -100,19 +100,21 @@ impl Connector {
         url: &GitUrl,
         build_command: impl Fn(&str) -> GitCommand,
     ) -> Result<Vec<u8>, GitError> {
-        let command =
-            |url: &GitUrl, scope| self.connect(build_command(&url.to_string()), url, scope);
-        let redirect_error = match command(url, Some(""))?.run().await {
+        let command = |url: &GitUrl, token_scope| {
+            self.connect(build_command(&url.to_string()), url, token_scope)
+        };
+        let (token_for_all_paths, no_token) = (Some(""), None);
+        let redirect_error = match command(url, token_for_all_paths)?.run().await {
             Err(error) if error.kind == GitErrorKind::Redirect => error,
             result => return result.map_err(|error| self.refine_credential_error(url, error)),
         };
 
-        for (url, scope) in [(&url.with_git_suffix(), Some("")), (url, None)] {
+        for (url, token_scope) in [(&url.with_git_suffix(), token_for_all_paths), (url, no_token)] {
             let is_refusal = |kind| {
                 use GitErrorKind::{Credential, NotFound, Redirect};
                 matches!(kind, Redirect | NotFound | Credential)
             };
-            match command(url, scope)?.run().await {
+            match command(url, token_scope)?.run().await {
                 Err(error) if is_refusal(error.kind) => {}
                 result => return result,
             }

@@ -30,6 +30,7 @@ impl CheckoutWriter<'_> {
         }
 
         let urls = submodule_urls(&parent.repository, tree).await?;
+        // A fork's commit may use only the URLs of a trusted commit, one of the repository itself.
         let trusted_submodules = match parent.trusted_tree().await? {
             Some(tree) => Some((submodule_urls(&parent.repository, &tree).await?, tree)),
             None => None,

@@ -89,6 +89,7 @@ pub struct ClusterIdentity {
     pub id: String,
     /// This coordinator's ID.
     pub peer: u64,
+    /// The cluster's generation, which increases with each restore and recovery.
     pub generation: u64,
     /// The addresses at which users and agents reach this coordinator.
     pub addresses: Vec<String>,

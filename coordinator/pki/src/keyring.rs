@@ -10,7 +10,8 @@ use runyard_state::State;
 
 use crate::error::CaSetError;
 
-/// Holds the encryption key, and the state's key number that it was last checked against.
+/// Holds the encryption key, and the state's key number that it was last checked against. That
+/// number rises with each key rotation.
 #[derive(Debug)]
 pub struct EncryptionKeyStore {
     current: Mutex<(u64, Arc<EncryptionKey>)>,
@@ -37,6 +38,7 @@ impl EncryptionKeyStore {
         let (number, key) = &mut *current;
 
         if let Some(keys) = state.encryption_keys.as_deref().filter(|keys| keys.number > *number) {
+            // Each rotation stores its new key wrapped (encrypted) with the key before it.
             let wrapped_keys = keys.wrapped_keys.iter().map(|wrapped| wrapped.0.as_slice());
             let newest =
                 key.apply_rotations(cluster_id, wrapped_keys).ok_or(CaSetError::WrongKey)?;

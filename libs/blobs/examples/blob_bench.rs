@@ -32,32 +32,32 @@ fn main() -> Result<(), Failure> {
     let fetching = args.next().is_none_or(|only| only != "publish");
     let _ = fs_err::remove_dir_all(&dir);
     fs_err::create_dir_all(&dir)?;
-    let sizes = Sizes { bytes: (gib * f64::from(1 << 30)) as u64, files, rounds, fetching };
+    let workload = Workload { bytes: (gib * f64::from(1 << 30)) as u64, files, rounds, fetching };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(bench(&dir, sizes))?;
+    runtime.block_on(bench(&dir, workload))?;
     fs_err::remove_dir_all(&dir)?;
     Ok(())
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Sizes {
+struct Workload {
     bytes: u64,
     files: u64,
     rounds: usize,
     fetching: bool,
 }
 
-async fn bench(dir: &Path, sizes: Sizes) -> Result<(), Failure> {
+async fn bench(dir: &Path, workload: Workload) -> Result<(), Failure> {
     let (large, small) = (dir.join("large"), dir.join("small"));
-    let Sizes { bytes, files, .. } = sizes;
+    let Workload { bytes, files, .. } = workload;
     if bytes > 0 {
         fs_err::create_dir_all(&large)?;
         random_file(&large.join("f"), bytes)?;
         shell("sync")?;
         let what = format!("{:.1} GiB in one file", bytes as f64 / f64::from(1 << 30));
-        compare(dir, &what, &large, ("cp", "cp -r $FROM $TO && sync -f $TO"), sizes).await?;
-        if sizes.fetching {
-            rewritten(dir, &large, bytes).await?;
+        compare(dir, &what, &large, ("cp", "cp -r $FROM $TO && sync -f $TO"), workload).await?;
+        if workload.fetching {
+            report_reupload(dir, &large, bytes).await?;
         }
         fs_err::remove_dir_all(&large)?;
     }
@@ -72,70 +72,74 @@ async fn bench(dir: &Path, sizes: Sizes) -> Result<(), Failure> {
         shell("sync")?;
         let what = format!("{files} files of 4 KiB");
         let tar = "mkdir $TO && tar -C $FROM -cf - . | tar -C $TO -xf - && sync -f $TO";
-        let sizes = Sizes { bytes: 0, ..sizes };
-        compare(dir, &what, &small, ("tar", tar), sizes).await?;
+        let workload = Workload { bytes: 0, ..workload };
+        compare(dir, &what, &small, ("tar", tar), workload).await?;
     }
     Ok(())
 }
 
 /// Prints how much is uploaded again after 1% of the file is overwritten in random 64 KiB ranges.
-async fn rewritten(dir: &Path, from: &Path, bytes: u64) -> Result<(), Failure> {
+async fn report_reupload(dir: &Path, from: &Path, bytes: u64) -> Result<(), Failure> {
     use std::os::unix::fs::FileExt as _;
-    const RUN_BYTES: u64 = 64 << 10;
-    let at = dir.join("rewritten");
-    let upload = Uploader::new(serve(Arc::new(BlobStore::open(&at)?)).await?);
+    const RANGE_BYTES: u64 = 64 << 10;
+    let store_dir = dir.join("rewritten");
+    let upload = Uploader::new(serve(Arc::new(BlobStore::open(&store_dir)?)).await?);
     upload.publish_dir(from, &RelPath::default()).await?;
     let file = fs_err::OpenOptions::new().write(true).open(from.join("f"))?;
-    let runs = bytes / 100 / RUN_BYTES;
-    for run in 0..runs {
-        let place = u64::from_le_bytes(noise(run + 1, 8)[..8].try_into()?) % (bytes - RUN_BYTES);
-        file.file().write_all_at(&noise(run + (1 << 40), RUN_BYTES as usize), place)?;
+    let range_count = bytes / 100 / RANGE_BYTES;
+    for range in 0..range_count {
+        let offset =
+            u64::from_le_bytes(noise(range + 1, 8)[..8].try_into()?) % (bytes - RANGE_BYTES);
+        file.file().write_all_at(&noise(range + (1 << 40), RANGE_BYTES as usize), offset)?;
     }
-    let again = upload.publish_dir(from, &RelPath::default()).await?.uploaded_bytes;
-    let (rewritten, again) = ((runs * RUN_BYTES) >> 20, again >> 20);
-    println!("  {runs} runs of 64 KiB ({rewritten} MiB) rewritten: {again} MiB sent again");
-    Ok(fs_err::remove_dir_all(at)?)
+    let uploaded_bytes = upload.publish_dir(from, &RelPath::default()).await?.uploaded_bytes;
+    let (changed_mib, sent_mib) = ((range_count * RANGE_BYTES) >> 20, uploaded_bytes >> 20);
+    println!(
+        "  {range_count} runs of 64 KiB ({changed_mib} MiB) rewritten: {sent_mib} MiB sent again"
+    );
+    Ok(fs_err::remove_dir_all(store_dir)?)
 }
 
-/// The Runyard operations that are timed for each transfer mode in `WAYS`.
+/// The Runyard operations that are timed for each transfer mode in `MODES`.
 const STEPS: [&str; 4] = ["publish", "publish again", "fetch", "fetch again"];
-const WAYS: [&str; 2] = ["on one machine", "over the wire"];
+const MODES: [&str; 2] = ["on one machine", "over the wire"];
 
 /// Times one source directory with the baseline tool and with each transfer mode, interleaved.
 async fn compare(
     dir: &Path,
     what: &str,
     from: &Path,
-    (peer, command): (&str, &str),
-    sizes: Sizes,
+    (baseline, command): (&str, &str),
+    workload: Workload,
 ) -> Result<(), Failure> {
-    let (mut peers, mut restics) = (Vec::new(), [Vec::new(), Vec::new()]);
-    let mut ours: [[Vec<Cost>; STEPS.len()]; WAYS.len()] = Default::default();
-    for round in 0..sizes.rounds {
+    let (mut baseline_costs, mut restic_costs) = (Vec::new(), [Vec::new(), Vec::new()]);
+    let mut runyard_costs: [[Vec<Cost>; STEPS.len()]; MODES.len()] = Default::default();
+    for round in 0..workload.rounds {
         let at = dir.join(format!("round{round}"));
         fs_err::create_dir_all(&at)?;
         shell(&format!("cat $(find {} -type f) > /dev/null", from.display()))?;
-        warm(sizes.bytes);
+        prefault_memory(workload.bytes);
         let script = command
             .replace("$FROM", &from.display().to_string())
             .replace("$TO", &at.join("copy").display().to_string());
-        peers.push(timed(async { shell(&script) }).await?);
+        baseline_costs.push(timed(async { shell(&script) }).await?);
         // Keep the small files until the end of the round: ext4 skips recently freed inodes one by
         // one, which would slow down the next measurement.
-        let large = sizes.bytes > 0;
+        let large = workload.bytes > 0;
         if large {
             fs_err::remove_dir_all(at.join("copy"))?;
         }
         shell("sync")?;
         if !large && shell("restic version > /dev/null 2>&1").is_ok() {
-            for (times, script) in restics.iter_mut().zip(restic(from, &at)?) {
+            for (times, script) in restic_costs.iter_mut().zip(restic(from, &at)?) {
                 times.push(timed(async { shell(&script) }).await?);
                 shell("sync")?;
             }
         }
-        for (way, times) in ours.iter_mut().enumerate() {
-            let at = at.join(WAYS[way].replace(' ', "-"));
-            one_way(way == 1, from, &at, times, sizes).await?;
+        for (mode, times) in runyard_costs.iter_mut().enumerate() {
+            let at = at.join(MODES[mode].replace(' ', "-"));
+            let is_over_wire = mode == 1;
+            time_mode(is_over_wire, from, &at, times, workload).await?;
             if large {
                 fs_err::remove_dir_all(&at)?;
             }
@@ -144,21 +148,26 @@ async fn compare(
         fs_err::remove_dir_all(at)?;
         shell("sync")?;
     }
-    let peers = median(&mut peers).ok_or("no rounds")?;
-    println!("{what}: {peer} + sync {:.2} s, CPU {:.2} s", peers.wall, peers.cpu);
-    let told = |name: &str, times: &mut Vec<Cost>| {
+    let baseline_costs = median(&mut baseline_costs).ok_or("no rounds")?;
+    println!(
+        "{what}: {baseline} + sync {:.2} s, CPU {:.2} s",
+        baseline_costs.wall, baseline_costs.cpu
+    );
+    let print_median = |name: &str, times: &mut Vec<Cost>| {
         if let Some(Cost { wall, cpu }) = median(times) {
-            let ratio = peers.wall / wall;
-            println!("  {name:<28} {wall:>6.2} s, CPU {cpu:>5.2} s   {ratio:.2} of {peer}'s speed");
+            let ratio = baseline_costs.wall / wall;
+            println!(
+                "  {name:<28} {wall:>6.2} s, CPU {cpu:>5.2} s   {ratio:.2} of {baseline}'s speed"
+            );
         }
     };
-    for (way, times) in WAYS.iter().zip(&mut ours) {
+    for (mode, times) in MODES.iter().zip(&mut runyard_costs) {
         for (step, times) in STEPS.iter().zip(times) {
-            told(&format!("{step} {way}"), times);
+            print_median(&format!("{step} {mode}"), times);
         }
     }
-    for (name, times) in ["restic backup", "restic restore"].iter().zip(&mut restics) {
-        told(name, times);
+    for (name, times) in ["restic backup", "restic restore"].iter().zip(&mut restic_costs) {
+        print_median(name, times);
     }
     Ok(())
 }
@@ -166,7 +175,7 @@ async fn compare(
 /// Touches as much memory as a step will fill with files. A virtual machine returns free memory to
 /// its host, and faulting it back in costs several times as much as the copy, which would distort
 /// whichever step hits it.
-fn warm(bytes: u64) {
+fn prefault_memory(bytes: u64) {
     std::hint::black_box(vec![1_u8; bytes as usize + bytes as usize / 8]);
 }
 
@@ -177,18 +186,18 @@ fn median(times: &mut [Cost]) -> Option<Cost> {
 
 /// Publishes to a new store, then fetches like an agent with an empty cache. Runs each operation
 /// twice.
-async fn one_way(
-    wire: bool,
+async fn time_mode(
+    is_over_wire: bool,
     from: &Path,
-    at: &Path,
+    work_dir: &Path,
     times: &mut [Vec<Cost>; STEPS.len()],
-    sizes: Sizes,
+    workload: Workload,
 ) -> Result<(), Failure> {
-    let remote = serve(Arc::new(BlobStore::open(at.join("store"))?)).await?;
-    let remote = if wire { remote.without_local_fast_path() } else { remote };
-    let upload = Uploader::new(remote.clone()).with_stat_cache(at.join("stat"));
+    let remote = serve(Arc::new(BlobStore::open(work_dir.join("store"))?)).await?;
+    let remote = if is_over_wire { remote.without_local_fast_path() } else { remote };
+    let upload = Uploader::new(remote.clone()).with_stat_cache(work_dir.join("stat"));
     let mut root = None;
-    warm(sizes.bytes);
+    prefault_memory(workload.bytes);
     for time in &mut times[..2] {
         let publish = async {
             root = Some(upload.publish_dir(from, &RelPath::default()).await?.root);
@@ -197,11 +206,12 @@ async fn one_way(
         time.push(timed(publish).await?);
     }
     let root = root.ok_or("nothing was published")?;
-    let download = Downloader::new(remote).with_cache(BlobCache::open(&at.join("cache"), 1 << 40)?);
-    for (n, time) in times[2..].iter_mut().enumerate().filter(|_| sizes.fetching) {
+    let download =
+        Downloader::new(remote).with_cache(BlobCache::open(&work_dir.join("cache"), 1 << 40)?);
+    for (n, time) in times[2..].iter_mut().enumerate().filter(|_| workload.fetching) {
         shell("sync")?;
-        warm(sizes.bytes);
-        let to = at.join(format!("to{n}"));
+        prefault_memory(workload.bytes);
+        let to = work_dir.join(format!("to{n}"));
         let fetch = async {
             download.fetch(root, &to).await?;
             Ok(())

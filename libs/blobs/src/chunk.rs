@@ -1,7 +1,8 @@
 //! Content-defined chunking. A chunk is a byte range identified by its BLAKE3 digest.
 //!
-//! A file of up to [`WHOLE_BYTES_MAX`] is a single chunk. Larger files are split by FastCDC, whose
-//! boundaries depend on the content, so an insertion changes only the chunks around it.
+//! A file of up to [`UNSPLIT_FILE_BYTES_MAX`] is a single chunk. Larger files are split by
+//! FastCDC, whose boundaries depend on the content, so an insertion changes only the chunks around
+//! it.
 
 use std::io::{self, Read};
 
@@ -123,7 +124,9 @@ impl<R: Read> Chunker<R> {
 
     fn next_boundary(&self, remaining_bytes: usize) -> usize {
         let [min, average, max] = CUT_BYTES;
-        FastCDC::new(&self.block, min, average, max).cut(self.position, remaining_bytes).1
+        let cutter = FastCDC::new(&self.block, min, average, max);
+        let (_hash, boundary) = cutter.cut(self.position, remaining_bytes);
+        boundary
     }
 
     /// Copies the remaining unchunked bytes into a new block and fills it from the source.

@@ -27,7 +27,9 @@ pub fn newest_first<'a>(
     std::iter::from_fn(move || {
         while segments.is_empty() {
             match read_manifest(store, project, &next_manifest.take()?) {
-                Ok(manifest) => (segments, next_manifest) = (manifest.segments, manifest.before),
+                Ok(SegmentManifest { segments: listed, before: older_manifest, .. }) => {
+                    (segments, next_manifest) = (listed, older_manifest)
+                }
                 Err(error) => return Some(Err(error)),
             }
         }

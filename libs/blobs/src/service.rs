@@ -1,7 +1,7 @@
 //! The `Blobs` gRPC service, backed by a [`BlobStore`].
 //!
 //! Disk I/O and hashing run on a bounded number of blocking threads. Streamed messages carry at
-//! most [`DATA_BYTES`]. HTTP/2 window and frame sizes are configured by the server.
+//! most [`MESSAGE_DATA_BYTES_MAX`]. HTTP/2 window and frame sizes are configured by the server.
 
 mod direct;
 
@@ -92,6 +92,7 @@ impl std::fmt::Debug for BlobService {
 }
 
 enum UploadEvent {
+    /// An offset in the pack, and the bytes that belong there.
     Data(u64, Bytes),
     /// The client has sent all data.
     End,
@@ -267,7 +268,9 @@ impl Blobs for BlobService {
             let PackStatus { complete, received_bytes } = store.pack_status(&project, pack)?;
             let mut response =
                 PackStatusResponse { complete, received_bytes, file: String::new(), direct };
-            if request.beside && !store.has_direct_access() && !complete && received_bytes == 0 {
+            // A client on this machine may write the pack straight into the store's file.
+            let wants_local_file = request.beside;
+            if wants_local_file && !store.has_direct_access() && !complete && received_bytes == 0 {
                 response.file =
                     store.partial_upload_file(&project, pack)?.to_string_lossy().into_owned();
             }
@@ -379,10 +382,10 @@ impl Blobs for BlobService {
         let store = self.store.clone();
         blocking(move || {
             let mut rest = ids.as_slice();
-            'runs: while !rest.is_empty() {
-                let run = store.read_run(&project, rest);
-                let (run_ids, remaining_ids) = rest.split_at(run.len());
-                for (id, data) in run_ids.iter().zip(run) {
+            'reads: while !rest.is_empty() {
+                let chunks = store.read_run(&project, rest);
+                let (read_ids, remaining_ids) = rest.split_at(chunks.len());
+                for (id, data) in read_ids.iter().zip(chunks) {
                     let is_sent = match data {
                         Ok(data) => sender.send_chunk(id, &data),
                         Err(error) => {
@@ -392,7 +395,7 @@ impl Blobs for BlobService {
                         }
                     };
                     if !is_sent {
-                        break 'runs;
+                        break 'reads;
                     }
                 }
                 rest = remaining_ids;
@@ -422,7 +425,7 @@ struct ChunkResponseSender {
 }
 
 impl ChunkResponseSender {
-    /// Sends a chunk in messages of up to [`DATA_BYTES`]. Returns `false` if the client
+    /// Sends a chunk in messages of up to [`MESSAGE_DATA_BYTES_MAX`]. Returns `false` if the client
     /// disconnected or timed out.
     fn send_chunk(&self, id: &Digest, data: &Bytes) -> bool {
         let chunk = Bytes::copy_from_slice(id.as_bytes());

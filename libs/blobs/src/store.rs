@@ -1,5 +1,5 @@
 //! The coordinator's blob store. Each project has a set of packs, an in-memory chunk index,
-//! and the stage cache's action objects.
+//! and the entries of the stage cache, which are called action objects.
 //!
 //! ```text
 //! DIR/format, DIR/lock

@@ -43,6 +43,7 @@ impl BucketSource {
         Ok(Self { client, key: key.to_owned(), prefix: format!("{key}{slash}") })
     }
 
+    /// Records the size, ETag and version of the object or of the selected objects below the prefix.
     pub(crate) async fn pin(
         &self,
         source: String,
@@ -51,7 +52,8 @@ impl BucketSource {
         // Credentials can allow reading one object but not listing, or only listing and reading
         // below a prefix, so a refusal of one request is not yet an error.
         let mut refusal = None;
-        if self.key != self.prefix {
+        let may_be_object = self.key != self.prefix;
+        if may_be_object {
             match retrying(|| self.head(&self.key, None)).await {
                 Ok(file) => return self.pin_object(source, file).await,
                 Err(error) if error.is_transient() => return Err(error),
@@ -60,7 +62,8 @@ impl BucketSource {
             }
         }
 
-        let mut listing = BucketListing::new(&self.client, &self.prefix, true);
+        let with_versions = true;
+        let mut listing = BucketListing::new(&self.client, &self.prefix, with_versions);
         let mut files = Vec::new();
         while let Some(page) = listing.next_page().await? {
             if !page.is_empty() {
@@ -76,7 +79,8 @@ impl BucketSource {
         source: String,
         file: RemoteFile,
     ) -> Result<RemoteManifest, RemoteError> {
-        match BucketListing::new(&self.client, &self.prefix, false).next_page().await {
+        let with_versions = false;
+        match BucketListing::new(&self.client, &self.prefix, with_versions).next_page().await {
             Ok(Some(page)) if !page.is_empty() => Err(RemoteError::new(
                 RemoteErrorKind::Invalid,
                 format!("{source} is both an object and a folder"),
@@ -172,7 +176,8 @@ impl BucketSource {
         }
 
         if !manifest.is_file {
-            let mut listing = BucketListing::new(&self.client, &self.prefix, false);
+            let with_versions = false;
+            let mut listing = BucketListing::new(&self.client, &self.prefix, with_versions);
             while let Some(page) = listing.next_page().await? {
                 for current in page {
                     if unconfirmed

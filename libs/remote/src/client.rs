@@ -146,8 +146,8 @@ impl RemoteClient {
         fetching.await
     }
 
-    /// Checks that data which was versioned in place is unchanged: in a bucket without downloading
-    /// it, and on a mount as [`verify_directory`] does.
+    /// Checks that a dataset version whose data was not copied to the blob store is unchanged: in a
+    /// bucket without downloading it, and on a mount as [`verify_directory`] does.
     pub async fn verify(
         &self,
         manifest: &RemoteManifest,

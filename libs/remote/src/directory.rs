@@ -103,8 +103,13 @@ fn read_pinned(
         Ok(metadata) if metadata.len() != pinned.size => {
             format!("it has {} bytes, not {}", metadata.len(), pinned.size)
         }
-        Ok(_) if Some(read_file(path, consume)?.1) == pinned.sha256 => return Ok(()),
-        Ok(_) => "its content differs".to_owned(),
+        Ok(_) => {
+            let (_size, sha256) = read_file(path, consume)?;
+            if Some(sha256) == pinned.sha256 {
+                return Ok(());
+            }
+            "its content differs".to_owned()
+        }
     };
     Err(RemoteError::changed(name, &change))
 }

@@ -185,5 +185,5 @@ fn next_link(header: &str) -> Option<&str> {
     let mut links = header.split('<').filter_map(|link| link.split_once('>'));
     links
         .find(|(_, parameters)| parameters.replace('"', "").contains("rel=next"))
-        .map(|link| link.0)
+        .map(|(target, _)| target)
 }

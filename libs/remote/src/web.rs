@@ -64,7 +64,8 @@ impl WebServer {
                      SSL_CERT_FILE for a private CA",
                 )
             };
-            let client = self.http.client(&url, 0).map_err(unreachable)?;
+            let body_bytes = 0;
+            let client = self.http.client(&url, body_bytes).map_err(unreachable)?;
             let response =
                 client.get(url.clone()).headers(headers).send().await.map_err(unreachable)?;
 

@@ -24,7 +24,7 @@ const ERROR_BODY_BYTES_MAX: usize = 64 << 10;
 /// A client of one bucket, which dereferences to `object_store`'s. Clones share connections.
 ///
 /// Paths are relative to the bucket: get them from [`Self::path`]. Convert errors with
-/// [`Self::error`], because `object_store`'s own text can repeat a signed request.
+/// [`Self::explain_error`], because `object_store`'s own text can repeat a signed request.
 #[derive(Clone)]
 pub struct S3Client {
     store: AmazonS3,
@@ -176,7 +176,8 @@ impl S3Client {
         }
 
         let unreachable = |error| fail(S3ErrorKind::Unreachable, describe_http_error(&error));
-        let client = self.shared.http.client(&url, 0).map_err(unreachable)?;
+        let body_bytes = 0;
+        let client = self.shared.http.client(&url, body_bytes).map_err(unreachable)?;
         let headers = std::mem::take(request.headers_mut());
         client.request(method, url).headers(headers).send().await.map_err(unreachable)
     }

@@ -1,7 +1,7 @@
 //! Connects to S3-compatible object stores.
 //!
 //! No error, and no `Debug` output, contains a credential or a signature. The cloud's metadata
-//! service is asked for credentials only if [`METADATA_SWITCH`] is set.
+//! service is asked for credentials only if [`METADATA_SERVICE_VAR`] is set.
 
 mod client;
 mod error;

@@ -1,6 +1,7 @@
 //! Presigns uploads of a fixed size (AWS Signature Version 4).
 //!
-//! `object_store` refuses to sign `Content-Length`. Without it, a URL would take 5 GiB.
+//! `object_store` refuses to sign `Content-Length`. Without it, a URL would accept any body up to
+//! S3's limit of 5 GiB.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Reads a pull request's comments, and keeps one comment of our own up to date.
+//!
+//! A user ID of 0 stands for a deleted or unknown account.
 
 use http::Method;
 use serde_json::json;
@@ -61,7 +63,7 @@ impl Forge {
             else {
                 return Ok(());
             };
-            // An app learns its user only here, and may now recognize an earlier comment.
+            // A GitHub App's token learns its user only here, and may now recognize an earlier comment.
             self.token_user_id.get_or_init(|| new_comment.author_id);
             comments.push(Comment { body: text.clone(), ..new_comment });
         }

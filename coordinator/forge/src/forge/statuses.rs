@@ -59,20 +59,23 @@ impl StatusPost<'_> {
     async fn send_to_gitlab(&self) -> Result<(), ForgeError> {
         let Forge { api, repository, .. } = self.forge;
         let path = format!("{repository}/repository/commits/{}/merge_requests", self.commit);
-        let mut requests: Vec<MergeRequestJson> =
+        let mut merge_requests: Vec<MergeRequestJson> =
             api.get(&self.operation, &format!("{path}?per_page=100")).await?;
-        requests.sort_by_key(|request| !request.is_open_at(self.commit));
+        merge_requests.sort_by_key(|request| !request.is_open_at(self.commit));
 
         // The project itself comes first, so that a fork cannot divert the status of its commits.
-        let branch_request =
-            requests.iter().find(|request| !request.is_fork() && request.is_open_at(self.commit));
+        let branch_request = merge_requests
+            .iter()
+            .find(|request| !request.is_fork() && request.is_open_at(self.commit));
         let branch = branch_request.map(|request| request.source_branch.as_str());
         let result = self.send(repository, branch).await;
         if !result.as_ref().is_err_and(is_missing_commit) {
             return result;
         }
 
-        let Some(fork) = requests.iter().find(|request| request.is_fork()) else { return result };
+        let Some(fork) = merge_requests.iter().find(|request| request.is_fork()) else {
+            return result;
+        };
         if let Some(project) = fork.source_project_id {
             match self.send(&format!("projects/{project}"), Some(&fork.source_branch)).await {
                 Err(error) if error.has_status(403) || error.has_status(404) => {}

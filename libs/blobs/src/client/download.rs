@@ -17,7 +17,7 @@ use crate::chunk::Chunk;
 use crate::files::{FileError, RootDir, clone_file};
 use crate::tree::{RelPath, Tree, TreeFile, TreeLimits, TreeLink, TreeWalk};
 
-/// Number of files written concurrently.
+/// Number of files written concurrently. A lane is one chunk stream and the thread that writes it.
 const LANES: usize = 2;
 /// Number of files that are planned together. It bounds the memory of a download.
 const ROUND_FILES: usize = 32_768;
@@ -161,8 +161,8 @@ impl Downloader {
             if let Some(FailedDownload { job, chunk }) =
                 run_round(&remote, retry_jobs, &context, None).await?.into_iter().next()
             {
-                let path = job.destinations[0].0.to_string();
-                return Err(TransferError::Corrupt { chunk, path });
+                let (path, _executable) = &job.destinations[0];
+                return Err(TransferError::Corrupt { chunk, path: path.to_string() });
             }
         }
 
@@ -200,7 +200,8 @@ impl Downloader {
                     path: dest.join(path.as_str()),
                     source,
                 })?;
-                meter.add(0, data.len() as u64, data.len() as u64);
+                let (files, bytes, wire_bytes) = (0, data.len() as u64, data.len() as u64);
+                meter.add(files, bytes, wire_bytes);
             }
             Ok(())
         };
@@ -360,17 +361,18 @@ fn distribute_across_lanes(jobs: Vec<DownloadJob>) -> Vec<Vec<DownloadJob>> {
         jobs.into_iter().partition(|job| job.size >= LARGE_BYTES);
     large.sort_by_key(|job| std::cmp::Reverse(job.size));
     for job in large {
-        let lane =
+        let (load, lane_jobs) =
             lanes.iter_mut().min_by_key(|(load, _)| *load).expect("there is at least one lane");
-        lane.0 += cost(&job);
-        lane.1.push(job);
+        *load += cost(&job);
+        lane_jobs.push(job);
     }
 
     for job in small {
         let lane_index =
             lanes.iter().position(|(load, _)| *load < load_per_lane).unwrap_or(LANES - 1);
-        lanes[lane_index].0 += cost(&job);
-        lanes[lane_index].1.push(job);
+        let (load, lane_jobs) = &mut lanes[lane_index];
+        *load += cost(&job);
+        lane_jobs.push(job);
     }
 
     lanes.into_iter().map(|(_, jobs)| jobs).filter(|jobs| !jobs.is_empty()).collect()
@@ -382,7 +384,8 @@ fn can_reflink(cache: &Arc<BlobCache>, dest: &RootDir) -> bool {
         let mut cached_file = cache.writer(4096).ok()??;
         cached_file.write(&[1; 4096]).ok()?;
         let name = RelPath::parse(".runyard-probe").ok()?;
-        let dest_file = dest.create_file(&name, false).ok()?;
+        let executable = false;
+        let dest_file = dest.create_file(&name, executable).ok()?;
         let reflink_result = clone_file(cached_file.file()?, &dest_file);
         dest.remove_file(&name).ok()?;
         reflink_result.ok()

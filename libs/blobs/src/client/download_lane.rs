@@ -119,7 +119,10 @@ impl DownloadContext {
             };
 
             match bad_chunk {
-                None => self.meter.add(job.destinations.len() as u64, job.size, 0),
+                None => {
+                    let (files, wire_bytes) = (job.destinations.len() as u64, 0);
+                    self.meter.add(files, job.size, wire_bytes);
+                }
                 Some(chunk) => failed.push(FailedDownload { job, chunk }),
             }
         }
@@ -169,7 +172,8 @@ impl DownloadContext {
                 // follow.
                 ChunkOrigin::Stream => {
                     let data = stream.blocking_recv().ok_or(TransferError::Stopped)?;
-                    self.meter.add(0, 0, data.len() as u64);
+                    let wire_bytes = data.len() as u64;
+                    self.meter.add(0, 0, wire_bytes);
                     if matches_chunk(&data, chunk) { Some(data) } else { None }
                 }
                 ChunkOrigin::Repeat => bad_chunk.is_none().then(|| previous_data.clone()),

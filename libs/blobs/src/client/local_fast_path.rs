@@ -96,12 +96,13 @@ impl ChunkLocations {
                 _ => self.open(*file_index),
             };
             let Ok(mut file) = file else { break };
-            let run = self.run_from(sent);
-            let Ok(stored) = read_run(&mut file, run, &blocks) else { break };
+            let span = self.span_from(sent);
+            let Ok(stored) = read_span(&mut file, span, &blocks) else { break };
             open_file = Some((*file_index, file));
 
-            for (_, entry) in run {
-                let begin = (entry.offset - run[0].1.offset) as usize;
+            let (_, first_entry) = &span[0];
+            for (_, entry) in span {
+                let begin = (entry.offset - first_entry.offset) as usize;
                 let stored = stored.slice(begin..begin + entry.stored_len as usize);
                 let Ok(data) = unpack(entry, stored) else { return sent };
                 if chunks_tx.blocking_send(data).is_err() {
@@ -114,7 +115,7 @@ impl ChunkLocations {
     }
 
     /// Returns the chunk at index `start` and the following chunks that the same read can cover.
-    fn run_from(&self, start: usize) -> &[(usize, PackEntry)] {
+    fn span_from(&self, start: usize) -> &[(usize, PackEntry)] {
         let rest = &self.chunks[start..];
         let joined_count =
             (1..rest.len()).take_while(|&n| extends_run(&rest[..n], &rest[n])).count();
@@ -122,10 +123,15 @@ impl ChunkLocations {
     }
 }
 
-fn read_run(file: &mut File, run: &[(usize, PackEntry)], blocks: &BlockPool) -> io::Result<Bytes> {
-    let len: u64 = run.iter().map(|(_, entry)| u64::from(entry.stored_len)).sum();
-    file.seek(SeekFrom::Start(u64::from(run[0].1.offset)))?;
-    let mut stored = blocks.take(usize::try_from(len).expect("a run is far below 4 GiB"));
+fn read_span(
+    file: &mut File,
+    span: &[(usize, PackEntry)],
+    blocks: &BlockPool,
+) -> io::Result<Bytes> {
+    let len: u64 = span.iter().map(|(_, entry)| u64::from(entry.stored_len)).sum();
+    let (_, first_entry) = &span[0];
+    file.seek(SeekFrom::Start(u64::from(first_entry.offset)))?;
+    let mut stored = blocks.take(usize::try_from(len).expect("a span is far below 4 GiB"));
     file.take(len).read_to_end(&mut stored)?;
     if stored.len() as u64 == len {
         Ok(blocks.share(stored))

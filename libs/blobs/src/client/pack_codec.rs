@@ -71,7 +71,7 @@ impl PackSlicer {
         Self { parts, rest }
     }
 
-    /// Returns the next payload of up to [`DATA_BYTES`], or an empty one at the end.
+    /// Returns the next payload of up to [`MESSAGE_DATA_BYTES_MAX`], or an empty one at the end.
     pub(super) fn next_data(&mut self) -> Vec<Bytes> {
         let mut data = Vec::new();
         let mut free_bytes = DATA_BYTES;

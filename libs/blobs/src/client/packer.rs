@@ -29,7 +29,8 @@ pub(super) fn pack(
     let (mut loose, mut loose_bytes) = (Vec::new(), 0);
     while let Some(batch) = chunks.blocking_recv() {
         for chunk in batch {
-            if !builder.push(&chunk) {
+            let did_fit = builder.push(&chunk);
+            if !did_fit {
                 send(UploadUnit::Pack(builder.finish()))?;
                 builder.push(&chunk);
             }

@@ -244,7 +244,8 @@ impl Uploader {
         to_read.extend(unchanged.extract_if(.., has_missing_chunk).map(|file| file.index));
 
         let bytes = unchanged.iter().map(|file| listing.files[file.index].stat.size).sum();
-        meter.add(unchanged.len() as u64, bytes, 0);
+        let wire_bytes = 0;
+        meter.add(unchanged.len() as u64, bytes, wire_bytes);
         Ok((unchanged, to_read))
     }
 
@@ -336,7 +337,8 @@ impl Uploader {
                 UploadUnit::Pack(pack) => self.remote.upload(&pack, meter).await,
                 UploadUnit::Loose(chunks) => {
                     self.remote.put_chunks(&chunks).await?;
-                    meter.add(0, 0, chunks.iter().map(|chunk| chunk.data.len() as u64).sum());
+                    let wire_bytes = chunks.iter().map(|chunk| chunk.data.len() as u64).sum();
+                    meter.add(0, 0, wire_bytes);
                     Ok(())
                 }
             }

@@ -68,7 +68,8 @@ impl ReadQueue {
 
             for index in claimed {
                 chunked_files.push(self.read(index, &mut batch)?);
-                self.meter.add(1, 0, 0);
+                let (files, bytes, wire_bytes) = (1, 0, 0);
+                self.meter.add(files, bytes, wire_bytes);
             }
             batch.flush()?;
         }
@@ -120,7 +121,8 @@ impl ReadQueue {
                 return Err(TransferError::Growing(scanned.path.to_string()));
             }
             chunks.push(chunk.reference());
-            self.meter.add(0, chunk.data.len() as u64, 0);
+            let (files, bytes, wire_bytes) = (0, chunk.data.len() as u64, 0);
+            self.meter.add(files, bytes, wire_bytes);
             batch.push(chunk)?;
         }
 

@@ -1,4 +1,7 @@
 //! RPC client for one project's blobs on a coordinator, with retries for transient errors.
+//!
+//! Two shortcuts keep data off the connection. The *local fast path* uses the store's files on the
+//! same machine, and *direct transfers* use presigned URLs of its object store.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,6 +32,8 @@ use crate::pack::{Pack, PackBuilder};
 const IDS_MAX: usize = 16_384;
 /// Maximum bytes of loose chunks per request. The message size limit is 4 MiB.
 const PUT_BYTES_MAX: usize = 3 << 20;
+/// An upper bound of the protobuf framing around each loose chunk.
+const CHUNK_FRAMING_BYTES: usize = 16;
 
 /// A client for one project's blobs on a coordinator.
 #[derive(Debug, Clone)]
@@ -188,7 +193,7 @@ impl RemoteStore {
         while !rest.is_empty() {
             let mut bytes = 0;
             let fits = |chunk: &&Chunk| {
-                bytes += chunk.data.len() + 16;
+                bytes += chunk.data.len() + CHUNK_FRAMING_BYTES;
                 bytes <= PUT_BYTES_MAX
             };
             let count = rest.iter().take_while(fits).count().max(1);
@@ -216,7 +221,7 @@ impl RemoteStore {
         }
 
         let id = chunk.id;
-        if chunk.data.len() <= PUT_BYTES_MAX - 16 {
+        if chunk.data.len() <= PUT_BYTES_MAX - CHUNK_FRAMING_BYTES {
             self.put_chunks(&[chunk]).await?;
             return Ok(id);
         }
@@ -228,7 +233,8 @@ impl RemoteStore {
             Ok(builder.finish())
         });
         let pack = pack.await?.map_err(io_error)?;
-        self.upload(&pack, &ProgressMeter::new(0, 0, None)).await?;
+        let unobserved_meter = ProgressMeter::new(0, 0, None);
+        self.upload(&pack, &unobserved_meter).await?;
         Ok(id)
     }
 
@@ -264,6 +270,7 @@ impl RemoteStore {
             let message = PackStatusRequest {
                 project: self.project(),
                 pack: pack_id,
+                // Asks the store to create a file for this pack, which it names in `file`.
                 beside: tries_fast_path,
             };
             let pack_status = self
@@ -280,7 +287,8 @@ impl RemoteStore {
                 && pack_status.direct
                 && Box::pin(route.upload(self, pack)).await
             {
-                meter.add(0, 0, pack.size);
+                let wire_bytes = pack.size;
+                meter.add(0, 0, wire_bytes);
                 return Ok(());
             }
 
@@ -353,7 +361,8 @@ impl RemoteStore {
             let offset = head.offset;
             let message = PackMessage { head: std::mem::take(&mut head), data };
             head.offset = offset + message.len() as u64;
-            meter.add(0, 0, message.len() as u64);
+            let wire_bytes = message.len() as u64;
+            meter.add(0, 0, wire_bytes);
             Some(message)
         })
     }

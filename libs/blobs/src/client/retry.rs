@@ -56,7 +56,8 @@ impl TransferRetryPolicy {
         }
 
         tracing::debug!(%status, failed = failure_count, "retrying blob request");
-        tokio::time::sleep(self.backoff.draw(failure_count - 1, None)).await;
+        let retry_after = None;
+        tokio::time::sleep(self.backoff.draw(failure_count - 1, retry_after)).await;
         Ok(())
     }
 }

@@ -64,7 +64,7 @@ impl Checkout {
     /// paths count as extra. A file that has a size but no chunks differs from every local file.
     ///
     /// # Errors
-    /// Fails with [`FileError::Occupied`] if `options` do not allow a necessary replacement.
+    /// Fails with [`FileError::WouldOverwrite`] if `options` do not allow a necessary replacement.
     pub fn plan(
         tree: Tree,
         dest: &Path,

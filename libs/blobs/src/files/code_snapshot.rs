@@ -92,7 +92,8 @@ fn scan(dir: &Path, limits: ScanLimits, all_tracked: bool) -> Result<FileListing
                 return Err(FileError::TooLarge { path, unit: "bytes of code", limit });
             }
             listing.files.push(ScannedFile::new(path, &stat));
-            listing.check_entry_limit(&limits, 0)?;
+            let extra_entries = 0;
+            listing.check_entry_limit(&limits, extra_entries)?;
         }
     }
 

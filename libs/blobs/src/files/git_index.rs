@@ -18,7 +18,8 @@ impl TrackedPaths {
         let output = git(work_tree, dir, &["ls-files", "-z", "--stage"])?;
         let entries = output.split(|&byte| byte == 0).filter_map(|record| {
             let path = &record[record.iter().position(|&byte| byte == b'\t')? + 1..];
-            Some((dir.join(OsStr::from_bytes(path)), record.starts_with(b"160000 ")))
+            let is_submodule = record.starts_with(b"160000 ");
+            Some((dir.join(OsStr::from_bytes(path)), is_submodule))
         });
         Ok(Self(entries.collect()))
     }

@@ -75,7 +75,8 @@ impl IgnoreRules {
         self.tracked.as_ref().is_none_or(|tracked| tracked.is_submodule(path))
     }
 
-    /// Returns `None` to leave `path` out, and otherwise whether it is in only for being tracked.
+    /// Returns `None` to leave `path` out. Otherwise returns whether git ignores it, so that it is
+    /// included only because it is tracked.
     fn check(&self, path: &Path, is_dir: bool) -> Option<bool> {
         if let Some(is_ignored) = innermost_match(&self.runyard_files, path, is_dir) {
             return (!is_ignored).then_some(false);

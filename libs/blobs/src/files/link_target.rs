@@ -41,7 +41,8 @@ pub fn resolve_link(
 
     while let Some(name) = remaining.pop() {
         if name == ".." {
-            resolved = resolved.split().ok_or_else(|| refuse(&first_link, OUTSIDE))?.0;
+            let (parent, _) = resolved.split().ok_or_else(|| refuse(&first_link, OUTSIDE))?;
+            resolved = parent;
             continue;
         }
 

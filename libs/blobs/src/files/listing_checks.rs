@@ -29,7 +29,8 @@ impl FileListing {
 
         let sizes = files().map(|file| file.stat.size);
         let large_sizes = sizes.filter(|size| *size > WHOLE_BYTES_MAX as u64);
-        let chunks: u64 = large_sizes.map(|size| size.div_ceil(CUT_BYTES[2] as u64)).sum();
+        let [.., max_chunk_bytes] = CUT_BYTES;
+        let chunks: u64 = large_sizes.map(|size| size.div_ceil(max_chunk_bytes as u64)).sum();
         let entries = (paths().count() + self.dirs.len()) as u64;
         if entries + chunks > limits.entries {
             return too_large("files, directories and chunks", limits.entries);

@@ -94,14 +94,15 @@ pub(crate) fn unpack(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackErro
 /// Maximum size of a read that coalesces adjacent chunks.
 pub(crate) const RUN_BYTES: u32 = 1 << 20;
 
-/// Returns whether `next` can be read together with `run`: it follows directly in the same file,
-/// and the total stays within `RUN_BYTES`.
-pub(crate) fn extends_run<F: PartialEq>(run: &[(F, PackEntry)], next: &(F, PackEntry)) -> bool {
+/// Returns whether `next` can be read together with the adjacent chunks in `span`: it follows
+/// directly in the same file `F`, and the total stays within `COALESCED_READ_BYTES_MAX`.
+pub(crate) fn extends_run<F: PartialEq>(span: &[(F, PackEntry)], next: &(F, PackEntry)) -> bool {
     let end = |entry: &PackEntry| u64::from(entry.offset) + u64::from(entry.stored_len);
-    let (Some((file, first)), Some((_, last))) = (run.first(), run.last()) else { return true };
-    next.0 == *file
-        && u64::from(next.1.offset) == end(last)
-        && end(&next.1) - u64::from(first.offset) <= u64::from(RUN_BYTES)
+    let (Some((file, first)), Some((_, last))) = (span.first(), span.last()) else { return true };
+    let (next_file, next_entry) = next;
+    next_file == file
+        && u64::from(next_entry.offset) == end(last)
+        && end(next_entry) - u64::from(first.offset) <= u64::from(RUN_BYTES)
 }
 
 /// Compresses chunks when that saves enough space.

@@ -113,7 +113,8 @@ fn check_versions(
 
     let version = u16::from_le_bytes([header[6], header[7]]);
     let has_end_marker = &footer[14..] == END_MAGIC;
-    match (version == VERSION, u16::from_le_bytes([footer[12], footer[13]]) == VERSION) {
+    let footer_version = u16::from_le_bytes([footer[12], footer[13]]);
+    match (version == VERSION, footer_version == VERSION) {
         (true, true) => Ok(()),
         (true, false) | (false, true) if has_end_marker => {
             Err(PackError::Malformed("header and footer have different format versions"))

@@ -180,7 +180,7 @@ fn parse_blocks(mut index: Bytes, data_end: usize) -> Result<Vec<SegmentBlock>, 
 #[derive(Debug)]
 pub struct SegmentRecords<'a> {
     segment: &'a Segment,
-    /// The block to open next.
+    /// The block to open next, or `usize::MAX` after an error.
     block: usize,
     block_data: Bytes,
     base_ms: u64,
@@ -227,7 +227,8 @@ impl SegmentRecords<'_> {
 
         let at_ms = unzigzag(get_varint(&mut self.block_data)?, self.base_ms);
         let flags = self.block_data.try_get_u8().map_err(|_| TRUNCATED_RECORD)?;
-        let cut_bytes = if flags & 2 == 0 { 0 } else { get_varint(&mut self.block_data)? };
+        let (stderr, has_dropped_bytes) = (flags & 1 != 0, flags & 2 != 0);
+        let dropped_bytes = if has_dropped_bytes { get_varint(&mut self.block_data)? } else { 0 };
         let len =
             usize::try_from(get_varint(&mut self.block_data)?).map_err(|_| TRUNCATED_RECORD)?;
         if len > self.block_data.len() {
@@ -236,7 +237,7 @@ impl SegmentRecords<'_> {
 
         let data = self.block_data.split_to(len);
         let record =
-            SegmentRecord { offset: self.offset, at_ms, stderr: flags & 1 == 1, data, cut_bytes };
+            SegmentRecord { offset: self.offset, at_ms, stderr, data, cut_bytes: dropped_bytes };
         self.offset = record.end();
         Ok(Some(record))
     }

@@ -32,7 +32,7 @@ pub(super) const ACTION_BYTES_MAX: usize = 1 << 20;
 const FILES_PER_LIMIT: u64 = 64;
 /// The size of a full file that is mirrored to a bucket, where every change uploads all of it.
 const MIRRORED_FILE_BYTES: u64 = 512 << 10;
-/// The numbers reserved for the mirrored files of one term.
+/// The file numbers reserved for the mirrored files of one Raft term.
 const FILES_PER_TERM: u64 = 10_000_000;
 
 /// One project's action objects.

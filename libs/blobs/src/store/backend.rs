@@ -145,6 +145,7 @@ pub(super) trait StoreBackend: Debug + Send + Sync {
     /// Drops what is cached of a file, so that the next read goes to the file itself.
     fn close(&self, name: &str);
 
+    /// Returns the limits for reading a run of nearby chunks with one call.
     fn run_limits(&self) -> RunLimits;
 
     /// Returns the bucket, for what only a bucket offers.

@@ -3,12 +3,12 @@
 //! The leader drives a [`Collection`] of one project through these steps:
 //!
 //! 1. [Begin](crate::BlobStore::begin_collection). Chunks that are used from now on, or since the
-//!    oldest open [guard](crate::BlobStore::guard) was taken, are protected.
+//!    oldest open [guard](crate::BlobStore::guard_against_collection) was taken, are protected.
 //! 2. Read the replicated state, and [mark](Collection::mark) its roots.
 //! 3. [Plan](Collection::plan) which packs to remove.
 //! 4. For each batch, [copy](Collection::copy_next_batch) the needed chunks to new packs, and
 //!    [evict](Collection::evict) the old packs from the index.
-//! 5. Commit the evicted names to the replicated state, and only then
+//! 5. *Condemn* the evicted packs: commit their names to the replicated state. Only then
 //!    [delete](crate::BlobStore::delete_condemned) the files.
 //!
 //! Invariant: a chunk that a root in the replicated state reaches is in a pack that is not

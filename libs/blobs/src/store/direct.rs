@@ -76,7 +76,8 @@ impl BlobStore {
         check_size(pack, size)?;
         let (project, writer) = self.writer(project)?;
 
-        project.abort_expired_direct_uploads(&writer, 2);
+        let aborts_max = 2;
+        project.abort_expired_direct_uploads(&writer, aborts_max);
         let open_count = open_uploads(&writer).len();
         if open_count >= OPEN_UPLOADS_MAX {
             return Err(StoreError::Busy(open_count));

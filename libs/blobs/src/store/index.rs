@@ -104,7 +104,8 @@ pub(super) struct ChunkIndex {
     journals: HashMap<ChunkFile, u32>,
     /// Packs that collection has removed from the index, but not deleted yet.
     evicted: BTreeSet<PackName>,
-    /// Counts this process's takeovers, so that a collection of an earlier term changes nothing.
+    /// How often this process has become the store's writer, so that a garbage collection of an
+    /// earlier term changes nothing.
     takeovers: u64,
 }
 

@@ -34,7 +34,7 @@ const BUCKET_PROJECT_THREADS: usize = 4;
 /// Limits of a store.
 #[derive(Debug, Clone, Copy)]
 pub struct StoreOptions {
-    /// Maximum bytes of action objects per project.
+    /// Maximum bytes of stage cache entries per project.
     pub action_bytes_max: u64,
     /// Maximum concurrent pack uploads per project.
     pub uploads_max: usize,
@@ -100,7 +100,8 @@ impl BlobStore {
     /// Opens or creates the store in `dir`: takes its lock, recovers from any crash and rebuilds
     /// the index.
     pub fn open_with(dir: &Path, options: StoreOptions) -> Result<Self, StoreError> {
-        let store = Self::new(StoreFiles::folder(dir), None, options, None)?;
+        let (scratch, peer) = (None, None);
+        let store = Self::new(StoreFiles::folder(dir), scratch, options, peer)?;
         store.lock()?;
         store.begin_writing(WriteClaim::standalone(&store.files, &store.dir))?;
         Ok(store)
@@ -108,8 +109,8 @@ impl BlobStore {
 
     /// Opens the shared store in `dir` as cluster member `peer`.
     ///
-    /// The store serves the data found by the last [scan](Self::look), and rejects writes until it
-    /// [takes over](Self::take_over).
+    /// The store serves the data found by the last [scan](Self::index_new_packs), and rejects
+    /// writes until it [takes over](Self::take_over_writing).
     pub fn open_shared(dir: impl AsRef<Path>, peer: u64) -> Result<Self, StoreError> {
         Self::new(StoreFiles::folder(dir), None, StoreOptions::default(), Some(peer))
     }
@@ -128,7 +129,7 @@ impl BlobStore {
         Self::view_at(StoreFiles::folder(dir))
     }
 
-    /// Like [`Self::view`], for either kind of location.
+    /// Like [`Self::open_read_only`], for either kind of location.
     pub fn view_at(files: StoreFiles) -> Result<Self, StoreError> {
         let dir = files.location().folder().map(Path::to_owned);
         if let Some(dir) = &dir {
@@ -302,7 +303,7 @@ impl BlobStore {
     }
 
     /// Returns the local directory that the store writes to: its own, or the scratch directory of a
-    /// bucket. Use [`Self::side_files`] for files that must last.
+    /// bucket. Use [`Self::raw_files`] for files that must last.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -462,7 +463,8 @@ impl BlobStore {
                 // If the file system has been unmounted, the project would be created on the
                 // underlying disk.
                 claim.confirm()?;
-                project.begin_writing(&claim, &[], 1)?
+                let (earlier_dirs, threads) = ([], 1);
+                project.begin_writing(&claim, &earlier_dirs, threads)?
             }
         };
         Ok((project, writer))
@@ -506,7 +508,8 @@ impl BlobStore {
         project: &ProjectName,
         pack: PackId,
     ) -> Result<PathBuf, StoreError> {
-        self.writer(project)?.1.partial_upload_file(pack)
+        let (_project, writer) = self.writer(project)?;
+        writer.partial_upload_file(pack)
     }
 
     /// Starts or resumes the upload of a pack of `size` bytes, identified by its index. Each chunk
@@ -548,8 +551,8 @@ impl BlobStore {
     }
 
     /// Flushes the project's journal to a pack, so that other coordinators find its chunks at their
-    /// next [scan](Self::look) instead of only when the journal is full. The chunks are durable
-    /// even if this fails.
+    /// next [scan](Self::index_new_packs) instead of only when the journal is full. The chunks are
+    /// durable even if this fails.
     pub fn flush_journal(&self, project: &ProjectName) -> Result<(), StoreError> {
         let (project, writer) = self.writer(project)?;
         project.flush_journals(&writer)

@@ -1,6 +1,6 @@
 //! Copies a store to another location of either kind, even while the store is being written.
 //!
-//! Packs and the other files kept with the store are immutable once named, and action object files
+//! Packs and the other files kept with the store are immutable once named, and stage cache files
 //! only grow. Most data can therefore be copied while the store is in use, in any number of
 //! incremental rounds. Journals are short-lived, so they are copied only after writes have stopped.
 
@@ -65,7 +65,8 @@ impl StoreCopy<'_> {
         let has_unique_names =
             self.to.is_bucket() || source_format == Some(StoreFormat::UniquePackNames);
         if has_unique_names {
-            format::raise(self.to, StoreFormat::UniquePackNames, None)?;
+            let work_dir = None;
+            format::raise(self.to, StoreFormat::UniquePackNames, work_dir)?;
         }
 
         // Read journals before packs, because data only moves from journals to packs.
@@ -186,7 +187,8 @@ impl StoreCopy<'_> {
         self.to.backend.put(name, &[data], options).map(|()| true)
     }
 
-    /// Handles a listed file that is missing. In the last round, nothing else would copy a blob.
+    /// Handles a file that was listed but cannot be found, and returns `false` for "not copied".
+    /// In the last round, which no other can make up for, it fails if the file is still listed.
     fn confirm_deleted(&self, name: &str) -> Result<bool, StoreError> {
         let (dir, file) = name.rsplit_once('/').unwrap_or(("", name));
         if !self.in_use && self.from.backend.names(dir)?.iter().any(|listed| listed == file) {
@@ -238,5 +240,6 @@ fn belongs_to_file_system(dir: &str) -> bool {
 
 fn is_work_in_progress(dir: &str) -> bool {
     let names: Vec<&str> = dir.split('/').collect();
+    // `coming` marks the destination of an unfinished migration, and `probe` holds test objects.
     matches!(names.as_slice(), ["writers" | "coming" | "probe"] | ["projects", _, "uploads"])
 }

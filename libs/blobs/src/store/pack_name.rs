@@ -50,7 +50,7 @@ impl PackName {
     }
 
     /// Returns whether a client wrote the file. It is then part of the store only while its
-    /// [marker](Self::marker_name) exists.
+    /// [marker](Self::verified_marker_name) exists.
     pub(super) fn is_direct(self) -> bool {
         self.generation & DIRECT_FLAG != 0
     }

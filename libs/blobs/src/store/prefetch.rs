@@ -196,10 +196,11 @@ impl BlobStore {
         let run = move || {
             let store = Arc::clone(&running.store);
             let started = Instant::now();
-            let mut result = work(&store, &running.key.0);
+            let (project, _) = &running.key;
+            let mut result = work(&store, project);
             // The first chunks of a long job would count as idle before they could be used.
             if result.is_ok() && started.elapsed() > IDLE_MAX / 2 {
-                result = work(&store, &running.key.0);
+                result = work(&store, project);
             }
 
             match result.as_ref().map_err(|error| &**error) {

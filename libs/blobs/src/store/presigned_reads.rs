@@ -1,7 +1,9 @@
 //! Gives out URLs for reading chunks from a bucket.
 //!
-//! A pack can hold the chunks of many runs, and an index of their digests. Each URL is therefore
-//! signed for one range, which holds only chunks that the caller has named.
+//! A pack can hold the chunks of many pipeline runs, and an index of their digests. Each URL is
+//! therefore signed for one range, which holds only chunks that the caller has named.
+//!
+//! A *window* is a group of consecutive requested chunks that the client fetches together.
 
 use runyard_proto::v1::{PresignedRange, PresignedWindow};
 use runyard_types::{Digest, ProjectName};

@@ -34,7 +34,7 @@ pub(super) struct ProjectStore {
     pub(super) name: ProjectName,
     /// This coordinator's peer ID, or 0 if it is standalone.
     peer: u64,
-    /// The directories of the packs and the action files, relative to the store.
+    /// The directories of the packs and of the stage cache (action files), relative to the store.
     packs_dir: String,
     actions_dir: String,
     /// `packs_dir` below `store_dir`.
@@ -177,13 +177,13 @@ impl ProjectStore {
 
         let nothing_received = |complete| Ok(PackStatus { complete, received_bytes: 0 });
         let Some(writer) = self.writer() else { return nothing_received(false) };
-        let part = partial_upload_path(&writer.uploads_dir, pack);
-        match fs::metadata(&part) {
+        let partial_upload = partial_upload_path(&writer.uploads_dir, pack);
+        match fs::metadata(&partial_upload) {
             Ok(meta) => Ok(PackStatus { complete: false, received_bytes: meta.len() }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 nothing_received(self.has_pack(pack))
             }
-            Err(error) => Err(StoreError::io("read", part)(error)),
+            Err(error) => Err(StoreError::io("read", partial_upload)(error)),
         }
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct ReadWindow<F> {
     pub(super) entries: Vec<PackEntry>,
     /// Empty if the chunks are too scattered.
     pub(super) ranges: Vec<(F, Range<u64>)>,
-    /// For each entry, its position in `ranges`. Empty if that is.
+    /// For each entry, its position in `ranges`. Empty if `ranges` is empty.
     pub(super) range_of: Vec<u32>,
 }
 
@@ -46,7 +46,8 @@ fn plan_window<F: Copy + Eq + Hash>(chunks: &[(F, PackEntry)]) -> ReadWindow<F> 
     let mut first_use = HashMap::new();
     let mut order = Vec::with_capacity(chunks.len());
     for (index, (file, entry)) in chunks.iter().enumerate() {
-        order.push((*first_use.entry(*file).or_insert(index), entry.offset, index));
+        let file_rank = *first_use.entry(*file).or_insert(index);
+        order.push((file_rank, entry.offset, index));
     }
     order.sort_unstable();
 

@@ -93,7 +93,8 @@ impl ProjectReader<'_> {
 }
 
 impl BlobStore {
-    /// Runs `read`. If that would have to wait and must not, starts it as `job` instead.
+    /// Runs `read`. Within [`Self::without_waiting`], a read that needs the bucket is started in the
+    /// background as `job` instead, and this call fails.
     fn read_or_prefetch<T>(
         &self,
         project: &ProjectName,
@@ -141,14 +142,14 @@ impl BlobStore {
         ids: &[Digest],
     ) -> Vec<Result<Bytes, StoreError>> {
         let read_one = |id: &Digest| self.read_chunk(project, id);
-        let run: Vec<_> = match self.existing_project(project) {
+        let chunks: Vec<_> = match self.existing_project(project) {
             Some(project) if self.if_non_waiting().is_none() => {
                 run_blocking(|| project.read_run(ids, read_one))
             }
             _ => ids.first().map(read_one).into_iter().collect(),
         };
-        run.iter().filter_map(|result| result.as_ref().err()).for_each(record_failure);
-        run
+        chunks.iter().filter_map(|result| result.as_ref().err()).for_each(record_failure);
+        chunks
     }
 
     /// Returns a chunk source for reading the project's trees.

@@ -1,4 +1,4 @@
-//! The store's methods for action objects, which hold the stage cache.
+//! The store's methods for the stage cache, which maps a task's cache key to its result.
 
 use std::sync::{Arc, PoisonError};
 
@@ -9,7 +9,7 @@ use super::prefetch::BackgroundJob;
 use super::{BlobStore, StoreError};
 
 impl BlobStore {
-    /// Returns the action object `ac/KEY`, if it is still cached. Never waits for a bucket.
+    /// Returns the entry for `key`, if it is still cached. Never waits for a bucket.
     pub fn get_action(&self, project: &ProjectName, key: &Digest) -> Option<Vec<u8>> {
         let project = self.existing_project(project)?;
         let may_write = project.writer().is_some() && !self.is_catching_up();
@@ -18,8 +18,8 @@ impl BlobStore {
         })
     }
 
-    /// Stores the action object `ac/KEY`, evicting the least recently used objects if the size
-    /// limit is exceeded. It reaches a bucket a moment later.
+    /// Stores the entry for `key`, evicting the least recently used entries if the size limit is
+    /// exceeded. It reaches a bucket a moment later.
     pub fn put_action(
         &self,
         project: &ProjectName,
@@ -37,7 +37,7 @@ impl BlobStore {
         }
 
         let (project, writer) = self.writer(project)?;
-        // For a bucket, the upload confirms the claim.
+        // For a bucket, the later upload checks that this process is still the writer.
         if !project.files.is_bucket() {
             writer.claim.confirm()?;
         }
@@ -47,7 +47,7 @@ impl BlobStore {
         Ok(())
     }
 
-    /// Returns whether [`Self::writer`] would answer without a request.
+    /// Returns whether [`Self::project_and_writer`] would answer without a request to the bucket.
     fn has_writer(&self, project: &ProjectName) -> bool {
         let writer = self.existing_project(project).and_then(|project| project.writer());
         let is_ready =
@@ -55,10 +55,10 @@ impl BlobStore {
         is_ready || self.is_catching_up()
     }
 
-    /// Returns all action objects of a project, without counting that as a use.
+    /// Returns all stage cache entries of a project, without counting that as a use.
     ///
     /// # Errors
-    /// Fails rather than omit an object. Only the writer has all objects of a bucket.
+    /// Fails rather than omit an entry. Only the writer has all entries of a bucket.
     pub fn list_actions(
         &self,
         project: &ProjectName,
@@ -70,7 +70,7 @@ impl BlobStore {
         run_blocking(|| project.actions.lock().unwrap_or_else(PoisonError::into_inner).entries())
     }
 
-    /// Uploads the action objects that have not reached the bucket yet. Does nothing for a
+    /// Uploads the stage cache entries that have not reached the bucket yet. Does nothing for a
     /// directory, or if this process is not the writer.
     pub fn flush_actions(&self) -> Result<(), StoreError> {
         if self.claim().is_none() {

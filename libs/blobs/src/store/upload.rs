@@ -41,7 +41,7 @@ pub struct PackUpload {
     project: Arc<ProjectStore>,
     writer: Arc<ProjectWriter>,
     pack: PackId,
-    part: Arc<Mutex<PartialPack>>,
+    partial: Arc<Mutex<PartialPack>>,
 }
 
 /// Validates a pack's size and checks its index against its ID. Returns a verifier for its data.
@@ -142,13 +142,13 @@ impl PackUpload {
         project: Arc<ProjectStore>,
         writer: Arc<ProjectWriter>,
         pack: PackId,
-        part: Arc<Mutex<PartialPack>>,
+        partial: Arc<Mutex<PartialPack>>,
     ) -> Self {
-        Self { project, writer, pack, part }
+        Self { project, writer, pack, partial }
     }
 
     fn lock(&self) -> MutexGuard<'_, PartialPack> {
-        self.part.lock().unwrap_or_else(PoisonError::into_inner)
+        self.partial.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn rejection(&self, reason: String, source: Option<PackError>) -> StoreError {
@@ -157,11 +157,11 @@ impl PackUpload {
 
     /// Returns how much of the pack has been received.
     pub fn status(&self) -> Result<PackStatus, StoreError> {
-        let mut part = self.lock();
+        let mut partial = self.lock();
         if self.project.chunks_in(self.pack)?.is_some() {
-            return Ok(PackStatus { complete: true, received_bytes: part.verifier.size() });
+            return Ok(PackStatus { complete: true, received_bytes: partial.verifier.size() });
         }
-        Ok(PackStatus { complete: false, received_bytes: part.received()? })
+        Ok(PackStatus { complete: false, received_bytes: partial.received()? })
     }
 
     /// Writes `data` at `offset`, skipping bytes that were already received.
@@ -171,12 +171,12 @@ impl PackUpload {
     }
 
     fn append_new_bytes(&self, offset: u64, data: &[u8]) -> Result<(), StoreError> {
-        let mut part = self.lock();
+        let mut partial = self.lock();
         if self.project.has_pack(self.pack) {
             return Ok(());
         }
 
-        let received = part.received()?;
+        let received = partial.received()?;
         if offset > received {
             return Err(StoreError::Gap { pack: self.pack, received, offset });
         }
@@ -184,7 +184,7 @@ impl PackUpload {
         let duplicate_len =
             usize::try_from(received - offset).unwrap_or(usize::MAX).min(data.len());
         let new_data = &data[duplicate_len..];
-        let size = part.verifier.size();
+        let size = partial.verifier.size();
         if received + new_data.len() as u64 > size {
             let reason = format!("it exceeds its declared size of {size} bytes");
             return Err(self.rejection(reason, None));
@@ -193,52 +193,53 @@ impl PackUpload {
             return Ok(());
         }
 
-        part.append(new_data, !self.project.files.is_bucket())?.map_err(|damage| {
-            part.discard();
+        let will_sync = !self.project.files.is_bucket();
+        partial.append(new_data, will_sync)?.map_err(|damage| {
+            partial.discard();
             self.rejection(format!("{damage}; the upload was discarded"), None)
         })
     }
 
     /// Makes the complete pack durable and visible, and returns its number of chunks. Idempotent.
     pub fn finish(&self) -> Result<u64, StoreError> {
-        let mut part = self.lock();
+        let mut partial = self.lock();
         if let Some(chunks) = self.project.chunks_in(self.pack)? {
             self.writer.claim.confirm()?;
             return Ok(chunks);
         }
 
         let explain = |error| self.writer.claim.prefer_fenced_error(error);
-        let received = part.received().map_err(explain)?;
-        let Some(entries) = part.verifier.finish().map(<[PackEntry]>::to_vec) else {
-            let offset = part.verifier.size();
+        let received = partial.received().map_err(explain)?;
+        let Some(entries) = partial.verifier.finish().map(<[PackEntry]>::to_vec) else {
+            let offset = partial.verifier.size();
             return Err(explain(StoreError::Gap { pack: self.pack, received, offset }));
         };
 
         let _naming = self.writer.claim.hold_naming();
         let name = self.writer.claim.name_pack(self.pack);
-        self.writer.claim.unless_fenced(self.persist(&mut part, name))?;
+        self.writer.claim.unless_fenced(self.persist(&mut partial, name))?;
         self.project.cache_pack_index(name, &entries);
         self.project.index_written_pack(name, &entries);
         Ok(entries.len() as u64)
     }
 
     /// Moves the received data durably into the pack file `name`.
-    fn persist(&self, part: &mut PartialPack, name: PackName) -> Result<(), StoreError> {
+    fn persist(&self, partial: &mut PartialPack, name: PackName) -> Result<(), StoreError> {
         let backend = &self.project.files.backend;
         if !self.project.files.is_bucket()
-            && let Err(error) = part.open_file()?.sync_data()
+            && let Err(error) = partial.open_file()?.sync_data()
         {
-            let error = StoreError::io("sync", &part.path)(error);
+            let error = StoreError::io("sync", &partial.path)(error);
             // After a failed fsync, the page cache may still serve data that never reached the
             // disk, and a second fsync would falsely succeed.
-            part.discard();
+            partial.discard();
             return Err(error);
         }
 
-        let adopted = backend.adopt_upload(&self.project.pack_file(name), self.pack, &part.path);
+        let adopted = backend.adopt_upload(&self.project.pack_file(name), self.pack, &partial.path);
         // The file is gone, or else it is verified again and the client resumes at its end.
-        part.file = None;
-        part.verifier.reset();
+        partial.file = None;
+        partial.verifier.reset();
         adopted
     }
 }

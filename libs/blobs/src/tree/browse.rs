@@ -108,11 +108,12 @@ impl<'a, S: ChunkSource> TreeBrowser<'a, S> {
 #[derive(Debug)]
 pub struct ContentReader {
     content: ContentRef,
-    /// The chunk lists that are not loaded yet, in order, each with its depth.
+    /// The chunk lists that are not loaded yet, in order, each with the number of list levels from
+    /// it down to the data, itself included.
     lists: VecDeque<(Digest, u8)>,
     /// The known chunks, each with the offset of its end.
     chunks: Vec<(u64, Digest)>,
-    /// The chunk that was read last, and its offset.
+    /// The offset and data of the chunk that was read last.
     current: (u64, Bytes),
 }
 
@@ -120,7 +121,7 @@ impl ContentReader {
     pub fn new(content: ContentRef) -> Self {
         let (lists, chunks) = match content.depth {
             0 => (VecDeque::new(), vec![(content.size, content.id)]),
-            depth => (VecDeque::from([(content.id, depth)]), Vec::new()),
+            list_levels => (VecDeque::from([(content.id, list_levels)]), Vec::new()),
         };
         Self { content, lists, chunks, current: (0, Bytes::new()) }
     }
@@ -178,7 +179,7 @@ impl ContentReader {
     }
 
     fn load_list<S: ChunkSource>(&mut self, source: &S) -> Result<(), S::Error> {
-        let Some(&(id, depth)) = self.lists.front() else {
+        let Some(&(id, list_levels)) = self.lists.front() else {
             return Err(
                 malformed(self.content.id)("chunk lengths do not add up to the size").into()
             );
@@ -186,8 +187,8 @@ impl ContentReader {
 
         let parts = decode_list(&source.chunk(&id)?).map_err(malformed(id))?;
         self.lists.pop_front();
-        if depth > 1 {
-            parts.iter().rev().for_each(|part| self.lists.push_front((part.id, depth - 1)));
+        if list_levels > 1 {
+            parts.iter().rev().for_each(|part| self.lists.push_front((part.id, list_levels - 1)));
             return Ok(());
         }
 

@@ -38,15 +38,15 @@ impl TreeBuilder {
         Self::default()
     }
 
-    /// Adds a file that consists of `parts`, creating its parent directories.
+    /// Adds a file that consists of `chunks`, creating its parent directories.
     pub fn file(
         &mut self,
         path: &RelPath,
         executable: bool,
-        parts: &[ChunkRef],
+        chunks: &[ChunkRef],
     ) -> Result<(), TreeError> {
         let (dir, name) = path.split().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
-        let content = ContentRef::from_parts(parts, &mut self.lists)?;
+        let content = ContentRef::from_parts(chunks, &mut self.lists)?;
         let entries_by_name = &mut self.root.ensure_dir(&dir)?.0;
         match entries_by_name.insert(name.to_owned(), PendingDirEntry::File { executable, content })
         {

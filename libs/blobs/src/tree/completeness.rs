@@ -46,7 +46,7 @@ struct SubtreeTotals {
     /// Number of files and directories below it.
     paths: u64,
     /// Number of entries in their chunk lists.
-    parts: u64,
+    list_entries: u64,
     /// Total size of all files in bytes.
     bytes: u64,
     /// Total length of all paths in bytes, counting a `/` before every component.
@@ -63,7 +63,7 @@ impl SubtreeTotals {
         self.add_path(component_len.saturating_add(subdir.path_bytes_max), component_len);
         let prefix_bytes = component_len.saturating_mul(subdir.paths);
         self.paths = self.paths.saturating_add(subdir.paths);
-        self.parts = self.parts.saturating_add(subdir.parts);
+        self.list_entries = self.list_entries.saturating_add(subdir.list_entries);
         self.bytes = self.bytes.saturating_add(subdir.bytes);
         self.path_bytes =
             self.path_bytes.saturating_add(subdir.path_bytes).saturating_add(prefix_bytes);
@@ -78,7 +78,7 @@ impl SubtreeTotals {
 
     fn check(&self, limits: &TreeLimits) -> Result<(), TreeError> {
         let too_large = |unit, limit| Err(TreeError::TooLarge { unit, limit });
-        if self.paths.saturating_add(self.parts) > limits.entries {
+        if self.paths.saturating_add(self.list_entries) > limits.entries {
             return too_large("files, directories and chunks", limits.entries);
         }
         if self.bytes > limits.bytes {
@@ -99,7 +99,7 @@ impl SubtreeTotals {
 #[derive(Debug, Clone, Copy)]
 struct ListTotals {
     bytes: u64,
-    parts: u64,
+    list_entries: u64,
 }
 
 /// A stack frame for a directory being summed. The previous frame is its parent.
@@ -117,6 +117,7 @@ struct CompletenessCheck<'a, S, H> {
     source: &'a S,
     limits: TreeLimits,
     has_chunk: H,
+    /// The totals of the chunk lists read so far, by digest and number of list levels.
     lists: HashMap<(Digest, u8), ListTotals>,
     link_targets: BTreeSet<RelPath>,
     /// Number of directory and list entries read so far.
@@ -179,7 +180,10 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
                 let node = dir.ok_or_else(dangling)?;
                 let entries = match dirs.entry(node) {
                     Entry::Occupied(cached) => cached.into_mut(),
-                    Entry::Vacant(slot) => slot.insert(self.read_entries(node)?.0),
+                    Entry::Vacant(slot) => {
+                        let (entries, _) = self.read_entries(node)?;
+                        slot.insert(entries)
+                    }
                 };
                 let position = entries.binary_search_by(|entry| entry.name.as_str().cmp(name));
                 dir = match position.map(|index| &entries[index].kind) {
@@ -208,8 +212,8 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
             totals: SubtreeTotals::default(),
             pending_subdirs: Vec::new(),
         };
-        let (entries, parts) = self.read_entries(node)?;
-        frame.totals.parts = parts;
+        let (entries, list_entries) = self.read_entries(node)?;
+        frame.totals.list_entries = list_entries;
         self.count_entries(entries.len() as u64)?;
 
         for DirEntry { name, kind } in entries {
@@ -230,8 +234,9 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
                 DirEntryKind::File { content, .. } => {
                     let component_len = name.len() as u64 + 1;
                     frame.totals.add_path(component_len, component_len);
-                    let parts = self.check_file(&content)?;
-                    frame.totals.parts = frame.totals.parts.saturating_add(parts);
+                    let list_entries = self.check_file(&content)?;
+                    frame.totals.list_entries =
+                        frame.totals.list_entries.saturating_add(list_entries);
                     frame.totals.bytes = frame.totals.bytes.saturating_add(content.size);
                 }
             }
@@ -253,29 +258,29 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         if totals.bytes != content.size {
             return Err(malformed(content.id)("chunk lengths do not add up to the size").into());
         }
-        Ok(totals.parts)
+        Ok(totals.list_entries)
     }
 
-    fn check_list(&mut self, id: Digest, depth: u8) -> Result<ListTotals, S::Error> {
-        if let Some(totals) = self.lists.get(&(id, depth)) {
+    fn check_list(&mut self, id: Digest, list_levels: u8) -> Result<ListTotals, S::Error> {
+        if let Some(totals) = self.lists.get(&(id, list_levels)) {
             return Ok(*totals);
         }
 
         let refs = self.read_list(id)?;
-        let mut totals = ListTotals { bytes: 0, parts: refs.len() as u64 };
+        let mut totals = ListTotals { bytes: 0, list_entries: refs.len() as u64 };
         for part in refs {
-            if depth > 1 {
+            if list_levels > 1 {
                 // The recursion is bounded: a file's lists are at most two levels deep.
-                let inner = self.check_list(part.id, depth - 1)?;
+                let inner = self.check_list(part.id, list_levels - 1)?;
                 totals.bytes = totals.bytes.saturating_add(inner.bytes);
-                totals.parts = totals.parts.saturating_add(inner.parts);
+                totals.list_entries = totals.list_entries.saturating_add(inner.list_entries);
             } else {
                 totals.bytes = totals.bytes.saturating_add(u64::from(part.len));
                 self.has_missing_chunk |= !(self.has_chunk)(&part.id);
             }
         }
 
-        self.lists.insert((id, depth), totals);
+        self.lists.insert((id, list_levels), totals);
         Ok(totals)
     }
 

@@ -13,10 +13,10 @@ const REF_BYTES: usize = 36;
 /// Maximum list depth. A list of lists covers one tebibyte of average-sized chunks.
 pub(super) const DEPTH_MAX: u8 = 2;
 
-/// A reference to content. `id` is the digest of a single chunk at `depth` 0, of a list of chunks
-/// at depth 1, and of a list of lists at depth 2.
+/// A reference to content. `id` is the digest of a single chunk if `list_levels` is 0, of a list of
+/// chunks if it is 1, and of a list of lists if it is 2.
 ///
-/// Empty content has depth 0 and the digest of the empty string; no chunk is stored for it.
+/// Empty content has no list and the digest of the empty string; no chunk is stored for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ContentRef {
     /// Total size in bytes.
@@ -26,21 +26,21 @@ pub struct ContentRef {
 }
 
 impl ContentRef {
-    /// Creates a reference to the concatenation of `parts`. Appends any list chunks that it needs
+    /// Creates a reference to the concatenation of `chunks`. Appends any list chunks that it needs
     /// to `lists`.
-    pub fn from_parts(parts: &[ChunkRef], lists: &mut Vec<Chunk>) -> Result<Self, TreeError> {
-        let size = parts.iter().map(|part| u64::from(part.len)).sum();
-        match parts {
+    pub fn from_parts(chunks: &[ChunkRef], lists: &mut Vec<Chunk>) -> Result<Self, TreeError> {
+        let size = chunks.iter().map(|part| u64::from(part.len)).sum();
+        match chunks {
             [] => Ok(Self { size: 0, depth: 0, id: Digest::of(&[]) }),
             [chunk] => Ok(Self { size, depth: 0, id: chunk.id }),
-            _ if parts.len() <= FAN_OUT => {
-                let list = encode_list(parts);
+            _ if chunks.len() <= FAN_OUT => {
+                let list = encode_list(chunks);
                 let id = list.id;
                 lists.push(list);
                 Ok(Self { size, depth: 1, id })
             }
-            _ if parts.len() <= FAN_OUT * FAN_OUT => {
-                let inner: Vec<Chunk> = parts.chunks(FAN_OUT).map(encode_list).collect();
+            _ if chunks.len() <= FAN_OUT * FAN_OUT => {
+                let inner: Vec<Chunk> = chunks.chunks(FAN_OUT).map(encode_list).collect();
                 let refs: Vec<ChunkRef> = inner.iter().map(Chunk::reference).collect();
                 lists.extend(inner);
                 let outer = encode_list(&refs);
@@ -57,14 +57,14 @@ impl ContentRef {
 }
 
 /// Encodes a chunk list in its canonical form: each chunk's digest and length.
-pub(crate) fn encode_list(parts: &[ChunkRef]) -> Chunk {
-    Chunk::new(encode_refs(parts))
+pub(crate) fn encode_list(chunks: &[ChunkRef]) -> Chunk {
+    Chunk::new(encode_refs(chunks))
 }
 
 /// Encodes a chunk list without hashing it, for storage in a cache.
-pub(crate) fn encode_refs(parts: &[ChunkRef]) -> Bytes {
-    let mut out = Vec::with_capacity(parts.len() * REF_BYTES);
-    for part in parts {
+pub(crate) fn encode_refs(chunks: &[ChunkRef]) -> Bytes {
+    let mut out = Vec::with_capacity(chunks.len() * REF_BYTES);
+    for part in chunks {
         out.extend_from_slice(part.id.as_bytes());
         out.extend_from_slice(&part.len.to_le_bytes());
     }

@@ -9,11 +9,15 @@ use super::{BuiltTree, RelPath, Tree, TreeBuilder, TreeError};
 /// Returns [`TreeError::Clash`] with a path at which two trees conflict.
 pub fn merge(trees: &[Tree]) -> Result<BuiltTree, TreeError> {
     let mut builder = TreeBuilder::new();
-    for (second, tree) in trees.iter().enumerate() {
+    for (tree_index, tree) in trees.iter().enumerate() {
         let to_clash = |error, path: &RelPath| match error {
             TreeError::Duplicate(_) => {
-                let first = trees[..second].iter().position(|earlier| is_taken(earlier, path));
-                TreeError::Clash { path: path.to_string(), first: first.unwrap_or(second), second }
+                let first = trees[..tree_index].iter().position(|earlier| is_taken(earlier, path));
+                TreeError::Clash {
+                    path: path.to_string(),
+                    first: first.unwrap_or(tree_index),
+                    second: tree_index,
+                }
             }
             error => error,
         };

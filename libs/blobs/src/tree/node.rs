@@ -4,7 +4,7 @@
 //! node  = 1 entry*    (strictly sorted by name)
 //!       | 2 content   (refers to a node of form 1 that is too large for one chunk)
 //! entry = kind:u8 name_len:u16 name body
-//! kind  = 0 file, 1 executable file   body = digest:32 size:u64 depth:u8
+//! kind  = 0 file, 1 executable file   body = digest:32 size:u64 list_levels:u8
 //!       | 2 directory                 body = digest:32
 //!       | 3 link                      body = target_len:u16 target
 //! ```
@@ -187,15 +187,15 @@ fn read_digest(bytes: &mut Bytes) -> Result<Digest, &'static str> {
 fn read_content(bytes: &mut Bytes) -> Result<ContentRef, &'static str> {
     let id = read_digest(bytes)?;
     let size = bytes.try_get_u64_le().map_err(|_| TRUNCATED)?;
-    let depth = bytes.try_get_u8().map_err(|_| TRUNCATED)?;
+    let list_levels = bytes.try_get_u8().map_err(|_| TRUNCATED)?;
 
-    if depth > DEPTH_MAX {
+    if list_levels > DEPTH_MAX {
         return Err("a chunk list is too deep");
     }
-    if size == 0 && (depth > 0 || id != Digest::of(&[])) {
+    if size == 0 && (list_levels > 0 || id != Digest::of(&[])) {
         return Err("an empty file has chunks");
     }
-    Ok(ContentRef { size, depth, id })
+    Ok(ContentRef { size, depth: list_levels, id })
 }
 
 #[cfg(test)]

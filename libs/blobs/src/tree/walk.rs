@@ -97,7 +97,7 @@ enum ContentOwner {
         path: RelPath,
         executable: bool,
     },
-    /// An indirect directory, whose data must be fetched too.
+    /// An indirect directory (one too large for a single chunk), whose data must be fetched too.
     Dir {
         path: RelPath,
         depth: usize,
@@ -111,12 +111,12 @@ enum PendingFetch {
         depth: usize,
         node: Digest,
     },
-    /// Chunk lists still to be read. All of `parts` have the same depth.
+    /// Chunk lists still to be read. All of `parts` are `list_levels` levels above the data.
     Lists {
         owner: ContentOwner,
         content: ContentRef,
         parts: Vec<ChunkRef>,
-        depth: u8,
+        list_levels: u8,
     },
     /// The chunks of an indirect directory.
     IndirectDir {
@@ -182,9 +182,9 @@ impl TreeWalk {
                         }
                     }
                 }
-                PendingFetch::Lists { owner, content, parts, depth } => {
+                PendingFetch::Lists { owner, content, parts, list_levels } => {
                     let parts = self.expand_chunk_lists(chunks, &parts)?;
-                    self.resolve(owner, content, parts, depth - 1)?;
+                    self.resolve(owner, content, parts, list_levels - 1)?;
                 }
                 PendingFetch::IndirectDir { path, depth, content, parts } => {
                     let mut bytes = Vec::new();
@@ -288,10 +288,10 @@ impl TreeWalk {
         owner: ContentOwner,
         content: ContentRef,
         parts: Vec<ChunkRef>,
-        depth: u8,
+        list_levels: u8,
     ) -> Result<(), TreeError> {
-        if depth > 0 {
-            self.pending.push(PendingFetch::Lists { owner, content, parts, depth });
+        if list_levels > 0 {
+            self.pending.push(PendingFetch::Lists { owner, content, parts, list_levels });
             return Ok(());
         }
 

@@ -1,4 +1,7 @@
 //! Reads chunks from presigned URLs, in parallel ranges.
+//!
+//! The coordinator splits the requested chunks into *windows* of consecutive chunks. For each, it
+//! gives the byte ranges of packs to fetch, and in `range_of` the index of each chunk's range.
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -18,7 +21,7 @@ use crate::store::WINDOW_BYTES;
 
 /// Chunks that are located at once.
 const BATCH_CHUNKS: usize = 4096;
-/// Windows that are fetched at once, for each lane of a download.
+/// Windows that are fetched at once, for each of a download's parallel writers.
 const WINDOWS_AHEAD: usize = 4;
 /// Requests at once for a window that has several ranges.
 const RANGES_AT_ONCE: usize = 4;
@@ -26,7 +29,7 @@ const RANGES_AT_ONCE: usize = 4;
 /// Consecutive chunks of a download.
 struct FetchedWindow {
     entries: Vec<PackEntry>,
-    /// Each entry's stored bytes. Empty if the window is to be relayed.
+    /// Each entry's stored bytes. Empty if the window must be read through the coordinator.
     stored: Vec<Bytes>,
 }
 
@@ -131,7 +134,8 @@ impl DirectRoute {
             Err(DirectFailure::Retryable(format!("the answer has the wrong {property}")))
         };
         let span = format!("{}-{}", range.start, range.end - 1);
-        let request = self.request(Method::GET, &range.url, 0)?;
+        let body_bytes = 0;
+        let request = self.request(Method::GET, &range.url, body_bytes)?;
         let mut response = request.header(RANGE, format!("bytes={span}")).send().await?;
         check_status(&response)?;
 

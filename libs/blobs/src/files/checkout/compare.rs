@@ -49,6 +49,7 @@ impl DirectoryDifference {
         let mut comparer = FileComparer { dest, cache, has_recorded: false };
         let mut is_equal = vec![false; tree.files.len()];
 
+        // Each directory comes with whether the tree has it too.
         let mut pending_dirs = vec![(PathBuf::new(), true)];
         while let Some((dir, is_in_tree)) = pending_dirs.pop() {
             let full_path = dest.path().join(&dir);
@@ -74,7 +75,8 @@ impl DirectoryDifference {
                     .unwrap_or_default();
                 let file = tree.files.binary_search_by(|file| file.path.cmp(&path)).ok();
                 let link = tree.links.binary_search_by(|link| link.path.cmp(&path)).ok();
-                match (file, link, tree.dirs.binary_search(&path).is_ok()) {
+                let is_dir_in_tree = tree.dirs.binary_search(&path).is_ok();
+                match (file, link, is_dir_in_tree) {
                     (Some(_), ..) | (_, Some(_), _) if is_dir => {
                         difference.replaced_dirs.push(path)
                     }

@@ -62,6 +62,7 @@ impl BlockCache {
     }
 
     pub(super) fn remove_file(&mut self, name: &str) {
+        // `key.1` counts through all block numbers that a pack can have.
         let mut key = (name.to_owned(), 0);
         while u64::from(key.1 * BLOCK_BYTES) < crate::pack::PACK_BYTES_MAX {
             self.remove(&key);

@@ -32,8 +32,8 @@ const TAIL_BYTES: u64 = 64 << 10;
 const TRUNCATED_RESPONSE_RETRIES: usize = 3;
 /// Shorter than the timeout of a stalled response, which is not worth another wait.
 const TRUNCATED_RESPONSE_WINDOW: Duration = Duration::from_secs(10);
-/// A request costs as much time as hundreds of KiB of transfer.
-const RUN_LIMITS: RunLimits = RunLimits { bytes: 4 << 20, gap_bytes: 256 << 10 };
+/// Nearby chunks are read together: a request costs as much time as hundreds of KiB of transfer.
+const COALESCING_LIMITS: RunLimits = RunLimits { bytes: 4 << 20, gap_bytes: 256 << 10 };
 
 /// The operations of an S3 server. Tests substitute an in-memory one.
 pub(in crate::store) trait BucketServer:
@@ -72,6 +72,7 @@ impl BucketBackend {
         }
     }
 
+    /// Counts this thread as waiting for the bucket. Fails if too many threads already are.
     pub(in crate::store) fn admit_waiting(&self) -> Result<WaitPermit<'_>, StoreError> {
         self.waiting_threads.admit()
     }
@@ -271,12 +272,12 @@ impl StoreBackend for BucketBackend {
         self.put(name, &[data.into()], WriteOptions::default())
     }
 
-    fn adopt_upload(&self, name: &str, id: PackId, part: &Path) -> Result<(), StoreError> {
-        let size = fs::metadata(part).map_err(StoreError::io("read", part))?.len();
+    fn adopt_upload(&self, name: &str, id: PackId, upload_file: &Path) -> Result<(), StoreError> {
+        let size = fs::metadata(upload_file).map_err(StoreError::io("read", upload_file))?.len();
         let _permit = self.admit_waiting()?;
-        let _share = self.transfer_memory.reserve(size);
+        let _reserved_memory = self.transfer_memory.reserve(size);
 
-        let data = fs::read(part).map_err(StoreError::io("read", part))?;
+        let data = fs::read(upload_file).map_err(StoreError::io("read", upload_file))?;
         // The file was never synced, so a failing disk may have changed it unnoticed.
         verify_pack(&data, id).map_err(|damage| StoreError::BadPack {
             pack: id,
@@ -286,7 +287,7 @@ impl StoreBackend for BucketBackend {
 
         self.put(name, &[data.into()], WriteOptions::default())?;
         // A leftover is swept like an abandoned upload.
-        let _ = fs::remove_file(part);
+        let _ = fs::remove_file(upload_file);
         Ok(())
     }
 
@@ -338,7 +339,7 @@ impl StoreBackend for BucketBackend {
     }
 
     fn run_limits(&self) -> RunLimits {
-        RUN_LIMITS
+        COALESCING_LIMITS
     }
 
     fn as_bucket(&self) -> Option<&BucketBackend> {

@@ -91,7 +91,8 @@ impl FolderBackend {
         if work_dir.is_none() {
             create_dir_durably(parent)?;
         }
-        fill_atomic(&path, work_dir.unwrap_or(parent), true, fill)
+        let is_durable = true;
+        fill_atomic(&path, work_dir.unwrap_or(parent), is_durable, fill)
     }
 
     /// Runs `operation` on a file, and returns `None` if the file does not exist.
@@ -168,16 +169,17 @@ impl StoreBackend for FolderBackend {
         self.write(name, None, |file| {
             // Some network file systems refuse to change a mode, so do it only where it protects.
             let permissions = source.metadata()?.permissions();
-            if permissions.mode() & 0o004 == 0 {
+            let is_world_readable = permissions.mode() & 0o004 != 0;
+            if !is_world_readable {
                 file.set_permissions(permissions)?;
             }
             io::copy(&mut source.file(), &mut file.file()).map(drop)
         })
     }
 
-    fn adopt_upload(&self, name: &str, _: PackId, part: &Path) -> Result<(), StoreError> {
+    fn adopt_upload(&self, name: &str, _: PackId, upload_file: &Path) -> Result<(), StoreError> {
         let path = self.dir.join(name);
-        rename(part, &path).map_err(StoreError::io("rename", part))?;
+        rename(upload_file, &path).map_err(StoreError::io("rename", upload_file))?;
         sync_dir(path.parent().unwrap_or(&self.dir))
     }
 

@@ -60,7 +60,7 @@ impl BucketBackend {
         size: u64,
     ) -> Result<Vec<PackEntry>, PackReadError> {
         let _permit = self.admit_waiting()?;
-        let _share = self.transfer_memory.reserve(size);
+        let _reserved_memory = self.transfer_memory.reserve(size);
         let result = self.request("read", name, |server, path| async move {
             let response = server.get(&path).await?;
             // Not every server enforces the signed length.

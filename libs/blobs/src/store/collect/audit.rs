@@ -44,14 +44,14 @@ impl BlobStore {
 
         let mut packs: BTreeSet<PackName> = read_index(&project).packs().collect();
         let listed: BTreeSet<_> = project.list_pack_files()?.iter().map(|file| file.name).collect();
-        // A pack that was corrupt at the takeover is stored but not indexed.
+        // A pack that was corrupt when this process became the writer is stored but not indexed.
         packs.extend(&listed);
 
         // For each faulty pack, its position in the problems and the chunks that are still intact.
         let mut faulty = HashMap::new();
         for pack in packs {
             let (reason, intact) = match project.read_pack(pack)? {
-                // Collection has removed it in the meantime.
+                // Garbage collection has removed it in the meantime.
                 None if !read_index(&project).knows_pack(pack) => continue,
                 None => (Some("it is missing".to_owned()), HashSet::new()),
                 Some(bytes) => {

@@ -1,4 +1,4 @@
-//! One collection of one project: its beginning, marking and planning.
+//! One garbage collection of one project: its beginning, marking and planning.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -83,7 +83,7 @@ pub struct Collection {
     started_at: UseTime,
     /// The same instant by the wall clock, for comparison with the files' modification times.
     started_at_wall: SystemTime,
-    /// The index's number of takeovers at the beginning.
+    /// How often this process had become the store's writer when the collection began.
     pub(super) takeovers: u64,
     walk: ChunkWalk,
     pub(super) needed: NeededChunks,
@@ -96,7 +96,7 @@ pub struct Collection {
     pub(super) batch: Vec<(PackUsage, Vec<PackEntry>)>,
     /// Until the end, `freed_bytes` does not account for the copies.
     pub(super) report: CollectReport,
-    _turn: CollectionTurn,
+    _permit: CollectionTurn,
 }
 
 impl BlobStore {
@@ -109,7 +109,7 @@ impl BlobStore {
     /// Fails if this process is not the writer.
     pub fn begin_collection(
         self: &Arc<Self>,
-        turn: CollectionTurn,
+        permit: CollectionTurn,
         project: &ProjectName,
         mode: CollectionMode,
         stop: CancellationToken,
@@ -119,6 +119,7 @@ impl BlobStore {
         writer.claim.confirm()?;
 
         if mode != CollectionMode::DryRun {
+            // Only tests ever switch a safeguard off.
             if Safeguard::UniqueNames.is_active() {
                 self.use_unique_pack_names()?;
             }
@@ -147,14 +148,14 @@ impl BlobStore {
             planned: VecDeque::new(),
             batch: Vec::new(),
             report: CollectReport::default(),
-            _turn: turn,
+            _permit: permit,
         })
     }
 }
 
 impl Collection {
-    /// Marks the chunks below a root as live. May be called until the last eviction. A root that
-    /// is not `required`, such as a cache entry, may be incomplete already.
+    /// Marks the chunks below a root as live. May be called until the last eviction. A root
+    /// without `is_required`, such as a cache entry, may be incomplete already.
     ///
     /// # Errors
     /// Fails if it cannot tell which chunks are below the root. Nothing is removed afterwards.
@@ -189,6 +190,7 @@ impl Collection {
         let writer_since = self.store.guards.writer_since();
         let grace_start = match self.started_at.minus(grace.duration) {
             since if since > writer_since => since,
+            // The earliest time, so every chunk is spared.
             _ if grace.assumes_use_at_takeover => UseTime::default(),
             // Indexing a pack before or during the takeover was not a use.
             _ => writer_since,

@@ -1,4 +1,5 @@
-//! Carries out a collection's plan in batches: copies the needed chunks, then evicts the old packs.
+//! Carries out a garbage collection's plan in batches: copies the needed chunks, then evicts the old
+//! packs from the index.
 
 use std::collections::BTreeSet;
 use std::sync::RwLockWriteGuard;
@@ -40,7 +41,8 @@ impl Collection {
         let mut builder =
             PackBuilder::new().map_err(StoreError::io("build a pack for", self.store.dir()))?;
         for i in 0..self.batch.len() {
-            for chunk in self.needed_chunks(self.batch[i].0.name, &self.batch[i].1)? {
+            let (old_pack, entries) = &self.batch[i];
+            for chunk in self.needed_chunks(old_pack.name, entries)? {
                 if builder.stored_bytes() >= PACK_BYTES_TARGET || !builder.push(&chunk) {
                     self.write_copies(&mut builder, &old_packs)?;
                     // If it did not fit, the chunk would stay in its pack, and that pack remain.
@@ -64,6 +66,7 @@ impl Collection {
         let mut evicted: Vec<(PackName, u64)> = self.leftovers.drain(..count).collect();
         for (pack, entries) in std::mem::take(&mut self.batch) {
             let is_needed = |id: &_, last_use| match last_use {
+                // Only tests ever switch a safeguard off.
                 _ if !Safeguard::CheckAtEviction.is_active() => false,
                 Some(last_use) => self.needed.contains(id, last_use),
                 None => self.needed.is_marked(id),
@@ -178,7 +181,7 @@ impl Collection {
         Ok(())
     }
 
-    /// Locks the index, unless this process has taken over again since the collection began.
+    /// Locks the index. Fails if this process has become the writer again since the collection began.
     fn index_of_this_term(&self) -> Result<RwLockWriteGuard<'_, ChunkIndex>, CollectError> {
         let index = write_index(&self.project);
         if index.takeovers() == self.takeovers { Ok(index) } else { Err(CollectError::Interrupted) }

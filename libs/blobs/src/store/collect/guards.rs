@@ -1,4 +1,5 @@
-//! Coordinates collection with the rest of the process: guards, holds, pauses and turns.
+//! Coordinates garbage collection with the rest of the process. A *guard* protects the chunks in
+//! use, a *hold* delays the listing of roots, and a *pause* stops collection altogether.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug, Default)]
 pub(in crate::store) struct GuardSet {
     open: Arc<Mutex<OpenGuards>>,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    collection_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug, Default)]
@@ -37,7 +38,7 @@ enum GuardKind {
     Pause,
 }
 
-/// Restricts collection until it is dropped. See [`BlobStore::guard`].
+/// Restricts collection until it is dropped. See [`BlobStore::guard_against_collection`].
 #[derive(Debug)]
 #[must_use = "the protection ends when the guard is dropped"]
 pub struct CollectionGuard {
@@ -84,6 +85,7 @@ impl GuardSet {
         // Read the clock first: a guard that is not open yet is then taken at a later time.
         let now = UseTime::now();
         match self.oldest(GuardKind::Use) {
+            // Only tests ever switch a safeguard off.
             Some(oldest) if Safeguard::Guards.is_active() => oldest.min(now),
             _ => now,
         }
@@ -130,7 +132,7 @@ impl BlobStore {
     /// dropped.
     pub async fn pause_collection(&self) -> CollectionPause {
         let pause = self.guards.acquire(GuardKind::Pause);
-        drop(self.guards.turn.lock().await);
+        drop(self.guards.collection_lock.lock().await);
         pause
     }
 
@@ -139,8 +141,9 @@ impl BlobStore {
     /// # Errors
     /// Fails if collection is paused.
     pub async fn collection_turn(&self) -> Result<CollectionTurn, CollectError> {
-        let turn = CollectionTurn { _locked: Arc::clone(&self.guards.turn).lock_owned().await };
-        if self.guards.is_paused() { Err(CollectError::Paused) } else { Ok(turn) }
+        let permit =
+            CollectionTurn { _locked: Arc::clone(&self.guards.collection_lock).lock_owned().await };
+        if self.guards.is_paused() { Err(CollectError::Paused) } else { Ok(permit) }
     }
 
     /// Returns how long this process has been the writer.

@@ -36,7 +36,9 @@ pub(super) fn packs_to_remove(packs: Vec<PackUsage>, mode: CollectionMode) -> Ve
 
     let (mut chosen, mut dense): (Vec<_>, Vec<_>) = packs.into_iter().partition(is_sparse);
     chosen.sort_by_key(|pack| {
-        (pack.needed_bytes > 0, pack.needed_bytes * 1_000 / pack.size.max(1), pack.name)
+        let needs_copying = pack.needed_bytes > 0;
+        let needed_permille = pack.needed_bytes * 1_000 / pack.size.max(1);
+        (needs_copying, needed_permille, pack.name)
     });
 
     dense.retain(is_small);

@@ -1,4 +1,7 @@
 //! Deletes condemned packs, and removes packs that another writer has collected from the index.
+//!
+//! A pack is *condemned* once garbage collection has committed its deletion to the replicated state.
+//! In a *takeover*, a new leader becomes the store's writer.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +22,7 @@ impl ProjectStore {
         &self,
         listed: &[PackName],
     ) -> Result<(), StoreError> {
+        // Only tests ever switch a safeguard off.
         if !Safeguard::DropVanished.is_active() {
             return Ok(());
         }

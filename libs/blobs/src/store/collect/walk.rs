@@ -47,8 +47,8 @@ enum ChunkRole {
 }
 
 impl ChunkRole {
-    fn for_content(depth: u8) -> Self {
-        if depth == 0 { Self::Data } else { Self::List(depth) }
+    fn for_content(list_levels: u8) -> Self {
+        if list_levels == 0 { Self::Data } else { Self::List(list_levels) }
     }
 }
 
@@ -57,7 +57,7 @@ type ChunkVisitor<'a> = &'a mut dyn FnMut(Digest, Option<u32>);
 
 /// Walks roots of one project. Reads nodes, chunk lists and manifests, but no file data.
 ///
-/// A subtree that the walk has completely visited is skipped when another root shares it.
+/// A subtree that was read without any error is skipped when a later root shares it.
 #[derive(Debug)]
 pub struct ChunkWalk {
     project: Option<Arc<ProjectStore>>,
@@ -77,7 +77,7 @@ impl ChunkWalk {
     /// Calls `on_chunk` with each chunk below `root`, itself included, and with the chunk's stored
     /// size, or `None` if it is missing. A chunk may be reported more than once. Blocks.
     ///
-    /// A missing or corrupt node is added to [`Self::unreadable`], and the walk continues.
+    /// A missing or corrupt node is added to [`Self::unreadable_nodes`], and the walk continues.
     ///
     /// # Errors
     /// Fails if a node is temporarily unreadable or has an unknown format.
@@ -144,9 +144,12 @@ impl ChunkWalk {
                 };
                 entries.iter().filter_map(reference_of).collect()
             }
-            ChunkRole::List(depth) => {
+            ChunkRole::List(list_levels) => {
                 let parts = decode_list(&bytes).map_err(undecodable(id))?;
-                parts.iter().map(|part| (part.id, ChunkRole::for_content(depth - 1))).collect()
+                parts
+                    .iter()
+                    .map(|part| (part.id, ChunkRole::for_content(list_levels - 1)))
+                    .collect()
             }
             ChunkRole::Manifest => {
                 let manifest = SegmentManifest::decode(&bytes).map_err(undecodable(id))?;
@@ -166,11 +169,11 @@ impl ChunkWalk {
     ) -> Result<Vec<DirEntry>, WalkError> {
         let mut pending = vec![(content.id, content.depth)];
         let mut node = Vec::new();
-        while let Some((id, depth)) = pending.pop() {
+        while let Some((id, list_levels)) = pending.pop() {
             let Some(bytes) = self.read(id, on_chunk)? else { return Ok(Vec::new()) };
-            if depth > 0 {
+            if list_levels > 0 {
                 let parts = decode_list(&bytes).map_err(undecodable(id))?;
-                pending.extend(parts.iter().rev().map(|part| (part.id, depth - 1)));
+                pending.extend(parts.iter().rev().map(|part| (part.id, list_levels - 1)));
             } else if (node.len() + bytes.len()) as u64 <= content.size {
                 node.extend_from_slice(&bytes);
             } else {

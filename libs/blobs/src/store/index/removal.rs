@@ -1,4 +1,4 @@
-//! The index's operations for collection. None of them records a use.
+//! The chunk index's operations for garbage collection. None of them updates a chunk's last use.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::Entry as Slot;
@@ -10,8 +10,9 @@ use crate::pack::PackEntry;
 use crate::store::PackName;
 
 impl ChunkIndex {
-    /// Prepares for a takeover. Another leader may have used the packs that this process evicted
-    /// without committing their deletion, so they are scanned like any other.
+    /// Prepares for this process to become the store's writer. Another leader may have used the
+    /// packs that this process evicted without committing their deletion, so they are scanned like
+    /// any other.
     pub(in crate::store) fn begin_term(&mut self) {
         self.takeovers += 1;
         self.evicted.clear();
@@ -138,7 +139,7 @@ impl ChunkIndex {
         self.evicted.remove(&pack);
     }
 
-    /// Removes packs that another writer has deleted or condemned, and the chunks that they serve.
+    /// Removes packs that another writer has deleted or is about to, and the chunks that they serve.
     pub(in crate::store) fn drop_packs(&mut self, packs: &BTreeSet<PackName>) {
         let numbers = packs.iter().filter_map(|pack| self.packs.remove(pack)).collect();
         self.drop_files(&numbers);

@@ -1,4 +1,4 @@
-//! The clock that orders uses of chunks against collections.
+//! The clock that orders uses of chunks against garbage collections.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Keeps a bucket's copy of the action files, so that the stage cache survives a failover.
+//! Copies the stage cache's files (action files) to and from a bucket, so that the cache survives a
+//! failover.
 //!
 //! An object cannot be appended to, so the writer appends to local files and uploads those that
 //! have grown a moment later. File numbers start with the term, so each file has one author, and of
@@ -17,7 +18,7 @@ use crate::store::durable::{create_dir_unsynced, write_atomic};
 use crate::store::parallel::try_map;
 use crate::store::{StoreError, StoreFiles};
 
-/// How long new action objects are collected before they are uploaded.
+/// How long new cache entries are collected before they are uploaded.
 const UPLOAD_DELAY: Duration = Duration::from_secs(2);
 /// How often a follower fetches new action files, which shortens its takeover.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(60);
@@ -46,7 +47,7 @@ impl ProjectStore {
         self.action_file_sizes(&StoreFiles::folder(&self.store_dir))
     }
 
-    /// Calls [`Self::fetch_actions`], unless that was done recently.
+    /// Calls [`Self::fetch_stage_cache`], unless that was done recently.
     pub(super) fn follow_actions(&self) -> Result<(), StoreError> {
         let Some(mirror) = &self.action_mirror else { return Ok(()) };
         let fetched_at = *mirror.fetched_at.lock().unwrap_or_else(PoisonError::into_inner);
@@ -69,7 +70,8 @@ impl ProjectStore {
         let newer: Vec<&String> = remote.iter().filter(is_newer).map(|(name, _)| name).collect();
         try_map(&newer, self.options.open_threads, |name| {
             let data = self.files.backend.get(&format!("{}/{name}", self.actions_dir))?;
-            data.map_or(Ok(()), |data| write_atomic(&dir.join(name), &dir, &[data], false))
+            let is_durable = false;
+            data.map_or(Ok(()), |data| write_atomic(&dir.join(name), &dir, &[data], is_durable))
         })?;
 
         // The writer has evicted everything before its oldest file.
@@ -119,7 +121,7 @@ impl ProjectStore {
         Ok(())
     }
 
-    /// Arranges for [`Self::upload_actions`] to run soon, and to be repeated until it succeeds.
+    /// Arranges for [`Self::upload_stage_cache`] to run soon, and to be repeated until it succeeds.
     pub(in crate::store) fn schedule_action_upload(self: &Arc<Self>) {
         let Some(mirror) = &self.action_mirror else { return };
         if mirror.is_upload_scheduled.swap(true, Ordering::AcqRel) {

@@ -214,7 +214,8 @@ impl ProjectStore {
 
         let bytes_max = if claim.is_shared() { 0 } else { self.options.part_bytes_max };
         if self.uploads_dir.exists() {
-            sweep(&self.uploads_dir, bytes_max, SystemTime::now(), |_| false)?;
+            let is_active = |_| false;
+            sweep(&self.uploads_dir, bytes_max, SystemTime::now(), is_active)?;
         }
         Ok(())
     }

@@ -1,4 +1,7 @@
 //! Lists, reads, writes and deletes a project's pack files. Nothing here changes the chunk index.
+//!
+//! A pack that a client uploaded directly to the bucket counts only once it has a *marker*: an empty
+//! file that the coordinator writes after verifying it.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -96,7 +99,7 @@ impl ProjectStore {
         Ok(data)
     }
 
-    /// Stores a pack durably and confirms the writer's claim.
+    /// Stores a pack durably. Fails if another coordinator has become the writer.
     pub(in crate::store) fn write_pack(
         &self,
         writer: &ProjectWriter,

@@ -1,4 +1,4 @@
-//! Reads a project's chunks, singly or in runs of adjacent chunks.
+//! Reads a project's chunks, singly or in spans of adjacent chunks.
 
 use std::sync::PoisonError;
 
@@ -13,8 +13,8 @@ use crate::store::journal::journal_name;
 use crate::store::parallel::try_map;
 use crate::store::{PackName, StoreError};
 
-/// Maximum size of a run's chunks after decompression, unless it has only one.
-const RUN_RAW_BYTES_MAX: u64 = 16 << 20;
+/// Maximum size of a span's chunks after decompression, unless it has only one.
+const SPAN_RAW_BYTES_MAX: u64 = 16 << 20;
 
 impl ProjectStore {
     /// Reads and verifies a chunk, trusting the index to be current.
@@ -92,8 +92,8 @@ impl ProjectStore {
         read_one: impl Fn(&Digest) -> Result<Bytes, StoreError>,
     ) -> Vec<Result<Bytes, StoreError>> {
         let read_only_first = || ids.first().map(&read_one).into_iter().collect();
-        let run = self.locate_run(ids);
-        let [(file, first), .., (_, last)] = run.as_slice() else { return read_only_first() };
+        let span = self.locate_span(ids);
+        let [(file, first), .., (_, last)] = span.as_slice() else { return read_only_first() };
 
         let range = first.offset..last.offset + last.stored_len;
         let stored = match self.files.backend.read_range(&self.file_name(*file), range) {
@@ -109,32 +109,32 @@ impl ProjectStore {
             let data = stored.slice(start..start + entry.stored_len as usize);
             decode_stored_chunk(entry, data).or_else(|_| read_one(&entry.id))
         };
-        run.iter().map(decode).collect()
+        span.iter().map(decode).collect()
     }
 
     /// Returns the locations of the first of `ids` and of the following ones that can be read with
     /// it.
-    fn locate_run(&self, ids: &[Digest]) -> Vec<(ChunkFile, PackEntry)> {
-        let limits = self.files.backend.run_limits();
+    fn locate_span(&self, ids: &[Digest]) -> Vec<(ChunkFile, PackEntry)> {
+        let span_limits = self.files.backend.run_limits();
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
 
-        let mut run: Vec<(ChunkFile, PackEntry)> = Vec::new();
+        let mut span: Vec<(ChunkFile, PackEntry)> = Vec::new();
         let mut raw_bytes = 0_u64;
         for (file, entry) in ids.iter().map_while(|id| index.find(id)) {
             raw_bytes += u64::from(entry.raw_len);
-            if let (Some((run_file, first)), Some((_, last))) = (run.first(), run.last()) {
+            if let (Some((span_file, first)), Some((_, last))) = (span.first(), span.last()) {
                 let gap = entry.offset.checked_sub(last.offset + last.stored_len);
-                let extends_run = file == *run_file
-                    && gap.is_some_and(|gap| gap <= limits.gap_bytes)
-                    && entry.offset + entry.stored_len - first.offset <= limits.bytes
-                    && raw_bytes <= RUN_RAW_BYTES_MAX;
-                if !extends_run {
+                let extends_span = file == *span_file
+                    && gap.is_some_and(|gap| gap <= span_limits.gap_bytes)
+                    && entry.offset + entry.stored_len - first.offset <= span_limits.bytes
+                    && raw_bytes <= SPAN_RAW_BYTES_MAX;
+                if !extends_span {
                     break;
                 }
             }
-            run.push((file, entry));
+            span.push((file, entry));
         }
-        run
+        span
     }
 
     /// Reads and verifies a chunk if it is in a bucket's cache.

@@ -24,8 +24,8 @@ const JOURNAL_BYTES: u64 = 16 << 20;
 /// How often abandoned partial uploads are cleaned up. The check runs only when an upload starts.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// A project's write state under one claim. Requests that started under an older claim finish with
-/// that claim's writer.
+/// A project's write state under one claim, which is a leader's right to write during its term.
+/// Requests that started under an older claim finish with that claim's writer.
 #[derive(Debug)]
 pub(in crate::store) struct ProjectWriter {
     pub(in crate::store) claim: Arc<WriteClaim>,
@@ -49,7 +49,7 @@ struct ActiveUploads {
 /// A pack being uploaded, and the number of clients sending it.
 #[derive(Debug)]
 struct ActiveUpload {
-    part: Arc<Mutex<PartialPack>>,
+    partial_pack: Arc<Mutex<PartialPack>>,
     senders: usize,
 }
 
@@ -161,16 +161,16 @@ impl ProjectStore {
         }
 
         let entry = active_uploads.packs.entry(pack).or_insert_with(|| {
-            let part = Arc::new(Mutex::new(PartialPack::new(
+            let partial_pack = Arc::new(Mutex::new(PartialPack::new(
                 partial_upload_path(&writer.uploads_dir, pack),
                 verifier,
             )));
-            ActiveUpload { part, senders: 0 }
+            ActiveUpload { partial_pack, senders: 0 }
         });
         entry.senders += 1;
-        let part = entry.part.clone();
+        let partial_pack = entry.partial_pack.clone();
         drop(active_uploads);
-        Ok(PackUpload::new(self.clone(), writer.clone(), pack, part))
+        Ok(PackUpload::new(self.clone(), writer.clone(), pack, partial_pack))
     }
 
     /// Stores small chunks durably, in a group commit with other callers.
@@ -200,7 +200,8 @@ impl ProjectStore {
         })
     }
 
-    /// Objects cannot be appended to. Collection merges the resulting small packs.
+    /// Replaces the journal in a bucket, whose objects cannot be appended to. Garbage collection
+    /// merges the resulting small packs.
     fn write_group_as_packs(
         &self,
         writer: &ProjectWriter,
