@@ -1,21 +1,78 @@
-//! Continuous integration on the leader: polls repositories, starts their runs, and reports back.
-//!
-//! The loops wait for other hosts or for the store, so they run apart from the controllers.
+//! Connects continuous integration to this coordinator.
 
-mod data_triggers;
-mod outbox;
-mod poll;
+#[cfg(test)]
+mod tests;
 
-use runyard_transport::task;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use runyard_ci::{CiContext, CiHost};
+use runyard_proto::v1::{Git, LogRecord, LogsRequest, SubmitRequest};
+use runyard_state::entity::PinnedVersion;
+use runyard_state::{IdempotencyKey, SubmitRun};
+use runyard_types::TaskKey;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use crate::api::runs::submit::{BlobRequirement, check_pinned, validate};
+use crate::api::{models, runs};
 use crate::context::ServerContext;
+use crate::controllers::sweep::check_earlier_sweeps;
 
-/// Starts polling, data triggers and delivery. All end with `stop`.
-pub(crate) fn start(ctx: &ServerContext, tracker: &TaskTracker, stop: &CancellationToken) {
-    drop(task::spawn("pollers", tracker.track_future(poll::run(ctx.clone(), stop.clone()))));
-    let data_triggers = data_triggers::run(ctx.clone(), stop.clone());
-    drop(task::spawn("data triggers", tracker.track_future(data_triggers)));
-    drop(task::spawn("outbox", tracker.track_future(outbox::run(ctx.clone(), stop.clone()))));
+/// Returns the subset of handles that makes up a [`CiContext`].
+pub(crate) fn context(ctx: &ServerContext) -> CiContext {
+    CiContext {
+        replicated: ctx.replicated.clone(),
+        store: Arc::clone(&ctx.store),
+        identity: Arc::clone(&ctx.identity),
+        repositories: Arc::clone(&ctx.repositories),
+        repository_access: Arc::clone(&ctx.repository_access),
+        host: Arc::new(ServerHost { ctx: ctx.clone() }),
+    }
+}
+
+#[derive(Debug)]
+struct ServerHost {
+    ctx: ServerContext,
+}
+
+#[tonic::async_trait]
+impl CiHost for ServerHost {
+    async fn with_archived(&self, project: &str, target: &str) -> Result<CiContext, Status> {
+        Ok(context(&self.ctx.with_archived(project, target).await?))
+    }
+
+    fn validate_commit_run(
+        &self,
+        request: &SubmitRequest,
+        pins: &BTreeMap<String, PinnedVersion>,
+        idempotency: IdempotencyKey,
+        git: Git,
+    ) -> Result<SubmitRun, Status> {
+        let submission = validate(&self.ctx, request, BlobRequirement::Stored, pins)?;
+        Ok(submission.into_command(idempotency, git, false, 0))
+    }
+
+    fn validate_repeated_run(
+        &self,
+        request: &SubmitRequest,
+        pins: &BTreeMap<String, PinnedVersion>,
+        idempotency: IdempotencyKey,
+    ) -> Result<SubmitRun, Status> {
+        let submission = check_pinned(&self.ctx, request, BlobRequirement::Stored, pins)?;
+        Ok(submission.into_command(idempotency, Git::default(), false, 0))
+    }
+
+    async fn check_earlier_sweeps(&self, run: &SubmitRun) -> Result<(), Status> {
+        check_earlier_sweeps(&self.ctx.history_context(), &run.project, &run.pipeline).await
+    }
+
+    fn verdict_table(&self, gate: &TaskKey) -> Option<String> {
+        let state = &self.ctx.replicated.local_view().state;
+        Some(models::view::gate(&self.ctx, state, state.tasks.get(gate)?).markdown)
+    }
+
+    async fn read_logs(&self, request: LogsRequest, sink: mpsc::Sender<Result<LogRecord, Status>>) {
+        runs::logs::serve(self.ctx.clone(), request, sink).await;
+    }
 }

@@ -26,4 +26,6 @@ pub struct ServerConfig {
     /// How long a node may be silent before this coordinator, as leader, marks it unreachable and
     /// then lost.
     pub node_timeouts: NodeTimeouts,
+    /// The git commit that the binary was built from; empty if it is unknown.
+    pub commit: &'static str,
 }

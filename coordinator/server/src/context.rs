@@ -1,11 +1,13 @@
 //! The full set of a coordinator's handles.
 //!
-//! Only `api`, `web`, `ci` and `startup` use [`ServerContext`]. Every other part takes the handles it needs, or a small context of its own,
-//! which the methods here derive.
+//! Only `api`, `startup` and the wiring in `ci`, `mlflow` and `web` use [`ServerContext`]. Every other part takes the handles it needs,
+//! or a small context of its own, which the methods here derive.
 
 use std::sync::Arc;
 
 use runyard_blobs::BlobStore;
+use runyard_ci::repositories::access::RepositoryAccess;
+use runyard_ci::repositories::monitor::RepositoryMonitor;
 use runyard_history::context::HistoryContext;
 use runyard_history::curves::SummaryCache;
 use runyard_history::lookup;
@@ -15,27 +17,25 @@ use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::{CacheReport, CheckReport};
 use runyard_proto::v1::LogPart;
 use runyard_replication::ReplicatedState;
+use runyard_requests::admission::AdmissionControl;
+use runyard_requests::audit::AuditLog;
+use runyard_requests::auth::context::AuthContext;
+use runyard_requests::auth::failure_limiter::AuthFailureLimiter;
+use runyard_requests::auth::login_codes::LoginCodes;
 use runyard_tracking::TrackingStore;
 use tonic::Status;
 
-use crate::admission::AdmissionControl;
-use crate::admission::disks::DiskMonitor;
 use crate::agents::callbacks::PendingCallbacks;
 use crate::agents::connectivity::ConnectivityMonitor;
 use crate::agents::context::{LogReaderContext, SessionContext};
 use crate::agents::exec_tunnel::AgentStream;
 use crate::agents::input_lookup::FingerprintLookups;
-use crate::audit::AuditLog;
-use crate::auth::context::AuthContext;
-use crate::auth::failure_limiter::AuthFailureLimiter;
-use crate::auth::login_codes::LoginCodes;
 use crate::cluster::blob_migration::BlobMigration;
 use crate::cluster::context::ClusterContext;
 use crate::cluster::raft_transport::PeerTransport;
 use crate::controllers::context::ControllerContext;
+use crate::health::disks::DiskMonitor;
 use crate::metrics::counters::EventCounters;
-use crate::repositories::access::RepositoryAccess;
-use crate::repositories::monitor::RepositoryMonitor;
 
 /// Handles to every part of the coordinator. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -60,6 +60,8 @@ pub(crate) struct ServerContext {
     pub(crate) read_model: Arc<ReadModel>,
     pub(crate) metric_summaries: Arc<SummaryCache>,
     pub(crate) identity: Arc<ClusterIdentity>,
+    /// The git commit that the binary was built from; empty if it is unknown.
+    pub(crate) commit: &'static str,
     /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,
     /// The transport to the other coordinators; `None` if there can be none.
@@ -98,7 +100,7 @@ impl ServerContext {
             audit: Arc::clone(&self.audit),
             admission: Arc::clone(&self.admission),
             auth_failures: Arc::clone(&self.auth_failures),
-            counters: Arc::clone(&self.counters),
+            latency: Arc::clone(&self.counters.latency),
         }
     }
 

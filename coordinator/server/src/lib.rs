@@ -8,36 +8,24 @@
 //! | Modules | Subject |
 //! |---|---|
 //! | `startup` | Starts and stops a coordinator, builds its context and its routes |
-//! | `ci` | Polls repositories, starts their runs, and delivers statuses and notifications |
-//! | `api`, `web` | The gRPC services for users; the web UI and the JSON API |
-//! | `mlflow` | MLflow's REST protocol |
+//! | `ci`, `mlflow`, `web` | Connect the crates of those names to this one, and test them on a whole coordinator |
+//! | `api` | The gRPC services for users |
 //! | `context` | The full set of handles, from which each part below gets its own subset |
 //! | `cluster`, `controllers` | Coordinators among themselves; the leader's control loops |
 //! | `agents` | Enrolment, sessions, reports and logs of agents |
-//! | `repositories` | Git and forge clients of connected repositories, and the outcome of their last polls |
-//! | `metrics`, `admission`, `audit`, `auth` | What every request passes through |
+//! | `health`, `metrics` | This coordinator's disks, readiness and counters |
 //! | all others | Small helpers and tables |
 
-mod admission;
 mod agents;
 mod api;
-mod audit;
-mod auth;
-mod build_info;
 mod ci;
 mod cluster;
 mod config;
 mod context;
 mod controllers;
-mod grpc_status;
-mod http_error;
+mod health;
 mod metrics;
 mod mlflow;
-mod mlflow_error;
-mod mlflow_policy;
-mod proposals;
-mod repositories;
-mod rpc_policy;
 mod stage_cache;
 mod startup;
 mod storage_roots;
@@ -46,7 +34,6 @@ mod testing;
 mod tracking;
 mod web;
 
-pub use build_info::COMMIT;
 pub use cluster::certificate_renewal::CertRenewalError;
 pub use cluster::join::{JoinClusterError, JoinedCluster, join as enter};
 pub use cluster::versions::PreUpgradeBackupError;
@@ -63,5 +50,5 @@ pub use runyard_datadir::shared_blob_dir::SharedBlobDirError;
 pub use runyard_leader::node_timeouts::{NodeTimeoutError, NodeTimeouts};
 pub use runyard_pki::error::CaSetError;
 pub use runyard_support::VERSION;
+pub use runyard_web::preview_child_main;
 pub use startup::{RunningServer, ServerError, ShutdownReason, start};
-pub use web::preview_child_main;

@@ -1,8 +1,7 @@
-//! The event counters and latency histograms that `/metrics` reports.
+//! The event counters that `/metrics` reports.
 
 pub(crate) mod collection;
 pub(crate) mod counters;
-mod latency;
 
 /// The metrics path, which each coordinator serves itself rather than forwarding to the leader.
 pub(crate) const METRICS_PATH: &str = "/metrics";

@@ -1,103 +1,20 @@
-//! MLflow's REST protocol, on the tracking store and the model registry.
-//!
-//! Users arrive through [`entry`], and stages through their agent's tunnel. Both then pass [`access`], which applies the call's
-//! row in [`mlflow_policy`](crate::mlflow_policy).
-//!
-//! Invariant: every error has MLflow's form, no route accepts the login cookie, and no response is rendered by a browser.
+//! Connects the MLflow routes to this coordinator.
 
-mod access;
-mod artifact_path;
-mod artifacts;
-mod body;
-mod caller;
-mod entry;
-mod error;
-mod experiments;
-mod logged_models;
-mod logging;
-mod ownership;
-mod registry;
-mod request;
-mod response;
-mod route;
-mod runs;
-mod search;
-mod server_info;
-mod tags;
 #[cfg(test)]
 mod tests;
-mod views;
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::http::{HeaderName, HeaderValue, Method, Uri};
-use axum::middleware::{from_fn_with_state, map_response};
-use axum::response::Response;
+use runyard_mlflow::MlflowContext;
 
-use self::error::MlflowError;
-use self::route::MlflowRoute;
 use crate::context::ServerContext;
 
-const HEADERS: [(&str, &str); 3] = [
-    ("content-security-policy", "default-src 'none'; sandbox"),
-    ("x-content-type-options", "nosniff"),
-    ("cache-control", "no-store"),
-];
-
-/// Returns the routes for users' MLflow clients.
-pub(crate) fn router(ctx: &ServerContext) -> Router {
-    entry::router(calls(ctx)).layer(map_response(add_headers))
-}
-
-/// Returns the router of the calls. It refuses a request that neither [`entry`] nor the agent's tunnel has marked.
-pub(crate) fn calls(ctx: &ServerContext) -> Router {
-    let auth = Arc::new(ctx.auth_context());
-    let add_route = |router: Router<ServerContext>, MlflowRoute { policy, handler }| {
-        let check = from_fn_with_state((Arc::clone(&auth), policy), access::check);
-        router.route(&policy.path(), handler.route_layer(check))
-    };
-    handlers()
-        .fold(Router::new(), add_route)
-        .fallback(not_served)
-        .method_not_allowed_fallback(not_served)
-        .with_state(ctx.clone())
-}
-
-fn handlers() -> impl Iterator<Item = MlflowRoute> {
-    [
-        server_info::routes(),
-        experiments::routes(),
-        runs::routes(),
-        logging::routes(),
-        logged_models::routes(),
-        search::routes(),
-        artifacts::routes(),
-        registry::routes(),
-    ]
-    .into_iter()
-    .flatten()
-}
-
-async fn not_served(method: Method, uri: Uri) -> MlflowError {
-    let path = uri.path();
-    if path.starts_with("/api/2.0/mlflow-artifacts/mpu/") {
-        // The client recognizes these words, and then uploads the file in one request.
-        return MlflowError::not_served(
-            "Multipart upload is not supported for the current artifact repository",
-        );
+/// Returns the subset of handles that makes up an [`MlflowContext`].
+pub(crate) fn context(ctx: &ServerContext) -> MlflowContext {
+    MlflowContext {
+        replicated: ctx.replicated.clone(),
+        store: Arc::clone(&ctx.store),
+        tracking: ctx.tracking.clone(),
+        auth: ctx.auth_context(),
     }
-
-    MlflowError::not_served(format!(
-        "Runyard does not serve `{method} {path}`; it serves MLflow's tracking, artifact and model \
-         registry calls, but not traces, prompts, evaluation datasets or the AI gateway"
-    ))
-}
-
-async fn add_headers(mut response: Response) -> Response {
-    for (name, value) in HEADERS {
-        let (name, value) = (HeaderName::from_static(name), HeaderValue::from_static(value));
-        response.headers_mut().insert(name, value);
-    }
-    response
 }

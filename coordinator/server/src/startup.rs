@@ -40,15 +40,16 @@ pub use self::error::ServerError;
 use self::leader_tasks::start_leader_tasks;
 use self::recovery::recover;
 pub use self::running_server::{RunningServer, ShutdownReason};
-use crate::admission::disks::DiskMonitor;
-use crate::admission::{AdmissionControl, memory};
-use crate::audit::AuditLog;
+use runyard_ci::repositories::access::RepositoryAccess;
+use runyard_requests::admission::{AdmissionControl, memory};
+use runyard_requests::audit::AuditLog;
+
 use crate::cluster::blob_migration::BlobMigration;
 use crate::cluster::certificate_renewal::{self, CertificateSubject, ListenerCertificate};
 use crate::cluster::{authority_updates, versions};
 use crate::config::ServerConfig;
+use crate::health::disks::DiskMonitor;
 use crate::metrics::counters::{self, EventCounters};
-use crate::repositories::access::RepositoryAccess;
 
 /// Starts a coordinator, and returns once it is serving. Cancelling `shutdown` stops it.
 ///
@@ -135,6 +136,7 @@ async fn try_start(
             cluster,
         )),
         node_timeouts: config.node_timeouts,
+        commit: config.commit,
         peer_transport: peer_transport.cloned(),
         peer_address: peer_transport.map(|transport| transport.local_peer().address.clone()),
     };

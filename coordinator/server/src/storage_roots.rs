@@ -20,7 +20,7 @@ use tonic::Status;
 pub(crate) use root::{RootKeeper, StorageRoot};
 pub(crate) use sources::{RootSources, RootsError};
 
-use crate::grpc_status::status;
+use runyard_requests::grpc_status::status;
 
 /// Visits the roots of one project. Blocks, and fails if a root may have been left out.
 pub(crate) fn visit_roots(

@@ -9,6 +9,7 @@ use axum::body::Body;
 use axum::http::{Request, Response};
 use http_body_util::BodyExt as _;
 use runyard_blobs::BlobStore;
+use runyard_ci::repositories::access::RepositoryAccess;
 use runyard_consensus::{BootstrapConfig, ClusterId, OsDisk, PeerId, RaftConfig};
 use runyard_encryption::EncryptionKey;
 use runyard_history::archive::write::append;
@@ -23,6 +24,9 @@ use runyard_proto::v1::runs_server::Runs as _;
 use runyard_replication::{
     ArchiveRecord, PublishedState, RaftStateMachine, ReplicatedState, encode_state,
 };
+use runyard_requests::admission::AdmissionControl;
+use runyard_requests::audit::AuditLog;
+use runyard_requests::auth::authorization::{AuthzContext, AuthzScope};
 use runyard_state::entity::{Archive, Role, TokenKind};
 use runyard_state::{ArchiveRuns, Command, CreateToken, RevokeToken, State};
 use runyard_transport::ca::Ca;
@@ -31,13 +35,9 @@ use runyard_types::{ProjectName, RunName};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
-use crate::admission::AdmissionControl;
 use crate::api::runs::RunsService;
-use crate::audit::AuditLog;
-use crate::auth::authorization::{AuthzContext, AuthzScope};
 use crate::cluster::blob_migration::BlobMigration;
 use crate::context::ServerContext;
-use crate::repositories::access::RepositoryAccess;
 use crate::web;
 
 /// The address that the test cluster advertises.
@@ -167,10 +167,7 @@ impl TestServer {
     }
 
     pub(crate) async fn send(&self, request: Request<Body>) -> Response<Body> {
-        web::router(self.ctx.clone(), axum::Router::new())
-            .oneshot(request)
-            .await
-            .expect("it answers")
+        web::router(&self.ctx, axum::Router::new()).oneshot(request).await.expect("it answers")
     }
 
     /// Sends a GET request with the test token, as `curl` would.
@@ -250,6 +247,7 @@ async fn coordinator_in(
             Arc::clone(&group),
         )),
         identity: group,
+        commit: "",
         audit: Arc::new(AuditLog::open(dir.path().join("audit")).expect("a thread")),
         admission: Arc::new(AdmissionControl::for_memory_limit(u64::MAX)),
         disks: Arc::default(),

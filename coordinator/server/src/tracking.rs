@@ -9,14 +9,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use runyard_blobs::BlobStore;
 use runyard_replication::{ProposalError, ReplicatedState};
+use runyard_requests::admission::memory;
+use runyard_requests::grpc_status;
 use runyard_state::{Command, SetTrackingRoot};
 use runyard_tracking::{AttemptEnd, TrackedRunStatus, TrackingError, TrackingHost, TrackingStore};
 use runyard_transport::task;
 use runyard_types::{AttemptKey, ByteSize, Cause, Digest, Outcome, ProjectName, RunName};
-use tonic::Status;
-
-use crate::admission::memory;
-use crate::grpc_status;
 
 /// How long what a client has deleted can be restored.
 pub(crate) const KEEP_DELETED: Duration = Duration::from_secs(7 * 86_400);
@@ -57,18 +55,6 @@ pub(crate) async fn purge_after_run_deletion(tracking: &TrackingStore, project: 
     let tracking = tracking.clone();
     let purged = async move { purge(&tracking, &project, KEEP_DELETED).await };
     drop(tokio::time::timeout(COMMIT_TIMEOUT, task::spawn("tracking-purge", purged)).await);
-}
-
-/// Maps an error of the store to a status.
-pub(crate) fn status(error: TrackingError) -> Status {
-    match error {
-        TrackingError::NotFound(text) => Status::not_found(text),
-        TrackingError::AlreadyExists(text) => Status::already_exists(text),
-        TrackingError::Invalid(text) => Status::invalid_argument(text),
-        TrackingError::Refused(text) => Status::failed_precondition(text),
-        TrackingError::Busy(text) | TrackingError::Unavailable(text) => Status::unavailable(text),
-        TrackingError::Internal(text) => Status::internal(text),
-    }
 }
 
 #[derive(Debug)]

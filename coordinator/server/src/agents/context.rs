@@ -9,14 +9,14 @@ use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::{CacheReport, CheckReport};
 use runyard_proto::v1::LogPart;
 use runyard_replication::ReplicatedState;
+use runyard_requests::audit::AuditLog;
+use runyard_requests::auth::failure_limiter::AuthFailureLimiter;
 use runyard_types::{Digest, ProjectName};
 
 use super::callbacks::PendingCallbacks;
 use super::connectivity::ConnectivityMonitor;
 use super::exec_tunnel::AgentStream;
 use super::input_lookup::FingerprintLookups;
-use crate::audit::AuditLog;
-use crate::auth::failure_limiter::AuthFailureLimiter;
 use crate::metrics::counters::EventCounters;
 
 /// The handles that are needed to apply what agents report.

@@ -2,13 +2,13 @@
 
 use runyard_leader::reports::devices::node_devices;
 use runyard_proto::v1::Device;
+use runyard_requests::grpc_status;
 use runyard_state::entity::NodeDevice;
 use runyard_state::{Command, SetDevices};
 use runyard_types::NodeName;
 use tonic::Status;
 
 use super::context::ReportContext;
-use crate::grpc_status;
 
 /// Proposes the reported device list if it differs from the stored one.
 pub(super) async fn propose_if_changed(

@@ -6,6 +6,9 @@ use std::time::SystemTime;
 
 use runyard_proto::agent::enrol_server::Enrol;
 use runyard_proto::agent::{JoinRequest, JoinResponse};
+use runyard_requests::admission;
+use runyard_requests::auth::join_token::{JoinRequester, JoinTokenVerifier, PresentedToken};
+use runyard_requests::grpc_status::status;
 use runyard_state::entity::{JoinedMember, Token, TokenKind};
 use runyard_state::{Command, JoinNode};
 use runyard_transport::ca::AgentCertificate;
@@ -13,9 +16,6 @@ use runyard_types::NodeName;
 use tonic::{Request, Response, Status};
 
 use super::context::SessionContext;
-use crate::admission;
-use crate::auth::join_token::{JoinRequester, JoinTokenVerifier, PresentedToken};
-use crate::grpc_status::status;
 
 /// Serves `Enrol.Join`, the only agent RPC that needs no client certificate.
 #[derive(Debug, Clone)]

@@ -10,13 +10,14 @@ use runyard_leader::reports::{convert, orphans};
 use runyard_leader::scheduling::drain;
 use runyard_proto::agent::{NodeHealth, Phase, Report, WorkerReport};
 use runyard_proto::v1::Device;
+use runyard_requests::grpc_status;
 use runyard_state::{Command, SetHealth};
 use runyard_types::NodeName;
 use tonic::Status;
 
 use super::context::ReportContext;
 use super::devices;
-use crate::{grpc_status, stage_cache};
+use crate::stage_cache;
 
 /// Merges queued reports into one. A worker report is complete in itself, so a later one replaces
 /// earlier ones for the same worker.

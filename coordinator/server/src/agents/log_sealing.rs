@@ -6,6 +6,7 @@ use runyard_blobs::segment::{SegmentManifest, SegmentRef};
 use runyard_leader::logs::check_seal_request;
 use runyard_leader::reports::convert;
 use runyard_proto::agent::{Channel, SealRequest, SealResponse};
+use runyard_requests::grpc_status::{self, status};
 use runyard_state::{Command, CommandReply, SealChannel, SealSegment};
 use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
@@ -13,7 +14,6 @@ use runyard_types::{Digest, NodeName};
 use tonic::Status;
 
 use super::context::ReportContext;
-use crate::grpc_status::{self, status};
 
 pub(super) async fn seal(
     ctx: &ReportContext,

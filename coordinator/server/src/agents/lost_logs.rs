@@ -13,6 +13,7 @@ use runyard_blobs::segment::{SegmentManifest, SegmentRecord, SegmentWriter};
 use runyard_leader::logs::{closable_lost_logs, workers_with_incomplete_logs};
 use runyard_leader::soft_state::SessionSender;
 use runyard_proto::agent::{Channel, SealRequest};
+use runyard_requests::grpc_status;
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Worker};
 use runyard_transport::task::blocking;
@@ -21,7 +22,6 @@ use tonic::Status;
 
 use super::context::ReportContext;
 use super::log_sealing;
-use crate::grpc_status;
 
 /// How long a session must last before the workers that its hello omits count as lost. An agent
 /// started from a copied directory lists fewer workers, but holds the session for at most one

@@ -1,11 +1,11 @@
 //! Proposes changes to a node's list of orphaned workers.
 
 use runyard_leader::reports::orphans::orphans_update;
+use runyard_requests::grpc_status::status;
 use runyard_types::NodeName;
 use tonic::Status;
 
 use super::context::ReportContext;
-use crate::grpc_status::status;
 
 /// Proposes the node's orphan list if it differs from the stored one.
 pub(super) async fn propose_orphan_changes(

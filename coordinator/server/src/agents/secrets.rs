@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use runyard_leader::reports::convert;
 use runyard_leader::secrets::delivery::secrets_for_worker;
 use runyard_proto::agent::{SecretsRequest, SecretsResponse};
+use runyard_requests::audit::AuditRecord;
+use runyard_requests::grpc_status::status;
 use runyard_support::{error_chain, wall_ms};
 use runyard_types::NodeName;
 use tonic::Status;
 
 use super::context::SessionContext;
-use crate::audit::AuditRecord;
-use crate::grpc_status::status;
 
 /// Returns the secrets that the worker's stage declares, and records the access in the audit log.
 pub(super) async fn deliver(

@@ -22,6 +22,9 @@ use runyard_proto::agent::{
 };
 use runyard_proto::v1::WorkerInput;
 use runyard_replication::ReplicatedState;
+use runyard_requests::auth::authentication;
+use runyard_requests::auth::revocation::StreamOwner;
+use runyard_requests::grpc_status::status;
 use runyard_state::{Command, NodeHello};
 use runyard_support::wall_ms;
 use runyard_transport::{ClientIdentity, ConnectInfo, task};
@@ -36,9 +39,6 @@ use super::context::SessionContext;
 use super::exec_tunnel::AgentStream;
 use super::tracking_tunnel::{self, TrackResponses};
 use super::{enrol, gateway_certificate, ingest, log_sealing, lost_logs, push, secrets, takeover};
-use crate::auth::authentication;
-use crate::auth::revocation::StreamOwner;
-use crate::grpc_status::status;
 
 /// Size limit for one batch of reports. The resulting commands must fit in one log entry.
 const REPORTS_BYTES_MAX: usize = 256 << 10;

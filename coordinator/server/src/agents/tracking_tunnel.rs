@@ -10,29 +10,18 @@ use axum::http::{Request, Response};
 use axum::response::IntoResponse as _;
 use futures::stream::{self, Stream, StreamExt as _};
 use runyard_leader::reports::convert;
+use runyard_mlflow::error::MlflowError;
+use runyard_mlflow::{LoggedTaskMetrics, TunnelOrigin};
 use runyard_proto::agent::{
     TrackRequest, TrackResponse, TrackResponseHead, track_request, track_response,
 };
 use runyard_transport::ConnectInfo;
-use runyard_types::{NodeName, WorkerKey};
+use runyard_types::NodeName;
 use tonic::Status;
 use tower::ServiceExt as _;
 
-use crate::mlflow_error::MlflowError;
-
 /// Maximum size of one message's part of a response body.
 const PIECE_BYTES_MAX: usize = 256 << 10;
-
-/// Marks a request that the authenticated `node` sent for `worker`. The MLflow routes check that the node holds it.
-#[derive(Debug, Clone)]
-pub(crate) struct TunnelOrigin {
-    pub(crate) node: NodeName,
-    pub(crate) worker: WorkerKey,
-}
-
-/// Marks the response to a request whose metrics also belong in the task's own series.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct LoggedTaskMetrics;
 
 pub(crate) type TrackResponses = Pin<Box<dyn Stream<Item = Result<TrackResponse, Status>> + Send>>;
 

@@ -9,6 +9,11 @@ use runyard_proto::v1::{
     ListDataTriggersResponse, ListDatasetsRequest, ListDatasetsResponse, RemoveDataTriggerRequest,
     RemoveDataTriggerResponse, RemoveDatasetRequest, RemoveDatasetResponse, SetDatasetAliasRequest,
 };
+use runyard_requests::auth::{authentication, authorization};
+use runyard_requests::grpc_status::{status, unexpected_reply};
+use runyard_requests::names;
+use runyard_requests::new_version::NewVersion;
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{self, TriggerOwner};
 use runyard_state::{
     AddDatasetVersion, Command, CommandReply, RemoveDataTrigger, RemoveDataset, SetDatasetAlias,
@@ -17,12 +22,7 @@ use runyard_state::{
 use runyard_types::{AliasName, DatasetName, PipelineName, ProjectName};
 use tonic::{Request, Response, Status};
 
-use super::names;
-use super::versions::NewVersion;
-use crate::auth::{authentication, authorization};
 use crate::context::ServerContext;
-use crate::grpc_status::{status, unexpected_reply};
-use crate::proposals::propose_idempotent;
 
 /// Implements the `Datasets` gRPC service.
 #[derive(Debug, Clone)]
@@ -107,7 +107,9 @@ impl Datasets for DatasetsService {
                 principal: principal.name.clone(),
             }))
         };
-        let Some((number, existed)) = new_version.add(&self.ctx, command).await? else {
+        let Some((number, existed)) =
+            new_version.add(&self.ctx.replicated, &self.ctx.store, Box::new(command)).await?
+        else {
             return Ok(Response::new(AddDatasetResponse::default()));
         };
         principal.audit_details.set_subject(format!("{name}@{number}"));

@@ -14,9 +14,9 @@ use runyard_proto::v1::experiments_server::Experiments;
 use runyard_proto::v1::{
     CompareRunsRequest, CompareRunsResponse, SearchRunsRequest, SearchRunsResponse,
 };
+use runyard_requests::auth::authentication;
 use tonic::{Request, Response, Status};
 
-use crate::auth::authentication;
 use crate::context::ServerContext;
 
 /// Implements the `Experiments` gRPC service.

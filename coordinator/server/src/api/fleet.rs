@@ -23,6 +23,7 @@ use runyard_proto::v1::{
     TaintNodeRequest, TransferLeaderRequest, UpgradeNodesRequest, UsageRequest, UsageResponse,
     User,
 };
+use runyard_requests::auth::authentication;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -31,7 +32,6 @@ use super::admin::backups::{self, BACKUPS_MAX};
 use super::admin::{audit, certificates, cluster, invitations, key_rotation};
 use super::nodes::{self, maintenance, upgrades};
 use super::{login_codes, queue, quotas, secrets, usage, users};
-use crate::auth::authentication;
 use crate::cluster::blob_migration;
 use crate::context::ServerContext;
 

@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use runyard_proto::v1::{CreateLoginCodeRequest, CreateLoginCodeResponse};
+use runyard_requests::auth::authentication;
+use runyard_requests::auth::login_codes::LOGIN_CODE_TTL;
 use runyard_transport::token::UserToken;
 use tonic::{Request, Status};
 
-use crate::auth::authentication;
-use crate::auth::login_codes::LOGIN_CODE_TTL;
 use crate::context::ServerContext;
 
 pub(super) fn create(

@@ -5,7 +5,7 @@ mod deployment_view;
 pub(super) mod lineage;
 mod releases;
 mod rollout;
-pub(super) mod versions;
+mod versions;
 pub(crate) mod view;
 
 use runyard_leader::gate_promotion;
@@ -19,6 +19,10 @@ use runyard_proto::v1::{
     ModelVersion, RemoveApiKeyRequest, RemoveDeploymentRequest, RemoveDeploymentResponse,
     RollbackRequest, SetAliasRequest, UpdateModelRequest,
 };
+use runyard_requests::auth::authentication;
+use runyard_requests::grpc_status::status;
+use runyard_requests::names::{self, ResolvedTarget};
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Task;
 use runyard_state::{
     ApiKeyChange, ApproveGate, Command, RemoveDeployment, Rollback, SetAlias, State,
@@ -26,12 +30,8 @@ use runyard_state::{
 use runyard_types::AliasName;
 use tonic::{Request, Response, Status};
 
-use super::names::{self, ResolvedTarget};
-use super::versions::PAGE_BYTES;
-use crate::auth::authentication;
+use crate::api::version_pages::PAGE_BYTES;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
-use crate::proposals::propose_idempotent;
 
 /// Implements the `Models` gRPC service.
 #[derive(Debug, Clone)]
@@ -89,7 +89,7 @@ impl Models for ModelsService {
         let name = names::model(&request.name)?;
 
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let model = versions::find(&view.state, &project, &name)?;
+        let model = names::find_model(&view.state, &project, &name)?;
         if request.selector.is_empty() {
             return Ok(Response::new(view::with_version_page(
                 &view.state,
@@ -100,7 +100,7 @@ impl Models for ModelsService {
         }
 
         let version =
-            view::version(&view.state, model, versions::select(model, &request.selector)?);
+            view::version(&view.state, model, names::select_version(model, &request.selector)?);
         Ok(Response::new(Model { versions: vec![version], ..view::summary(model) }))
     }
 
@@ -166,7 +166,7 @@ impl Models for ModelsService {
         let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
         let task = gate_task(&view.state, &request.project, &request.target)?;
-        crate::grpc_status::with_available_store(|| {
+        runyard_requests::grpc_status::with_available_store(|| {
             Response::new(view::gate(&ctx, &view.state, task))
         })
     }

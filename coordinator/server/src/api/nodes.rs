@@ -11,6 +11,10 @@ use runyard_proto::v1::{
     ListNodesResponse, Node, NodeCacheRequest, NodeCacheResponse, RemoveNodeRequest,
     RemoveNodeResponse, SetEligibilityRequest, StopOrphanRequest, TaintNodeRequest,
 };
+use runyard_requests::auth::authentication::{self, Principal};
+use runyard_requests::grpc_status::status;
+use runyard_requests::names;
+use runyard_requests::proposals::{already_applied, propose_idempotent};
 use runyard_state::entity::{self, Eligibility, Grants};
 use runyard_state::{
     Command, DrainNode, LabelNode, RemoveNode, SetEligibility, State, StopOrphan, TaintNode,
@@ -18,11 +22,7 @@ use runyard_state::{
 use runyard_types::{DurationMs, NodeName, WorkerKey};
 use tonic::{Request, Status};
 
-use super::names;
-use crate::auth::authentication::{self, Principal};
 use crate::context::ServerContext;
-use crate::grpc_status::status;
-use crate::proposals::{already_applied, propose_idempotent};
 
 pub(super) fn node_name(text: &str) -> Result<NodeName, Status> {
     NodeName::new(text).map_err(|error| Status::invalid_argument(error.to_string()))

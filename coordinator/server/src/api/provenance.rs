@@ -9,15 +9,15 @@ use runyard_proto::v1::{
     CompareReproductionRequest, LineageGraph, ReproduceRequest, ReproduceResponse,
     ReproductionReport, TraceRequest,
 };
+use runyard_requests::auth::authentication;
+use runyard_requests::grpc_status::{status, task_failed};
+use runyard_requests::names;
 use runyard_transport::task::blocking;
 use tonic::{Request, Response, Status};
 
 use self::graph::LineageItem;
-use super::names;
 use super::runs::reproduce::reproduce;
-use crate::auth::authentication;
 use crate::context::ServerContext;
-use crate::grpc_status::{status, task_failed};
 
 /// Implements the `Provenance` gRPC service.
 #[derive(Debug, Clone)]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_leader::resources_message;
 use runyard_leader::scheduling::queue_report::{QueueReport, queue_report};
 use runyard_proto::v1::{self, FairShare, QueueEntry, QueueReservation, QueueResponse};
+use runyard_requests::grpc_status::{status, task_failed};
 use runyard_scheduler::{AccountShare, ResourceShare};
 use runyard_state::State;
 use runyard_state::entity::Grants;
@@ -13,7 +14,6 @@ use runyard_types::TaskKey;
 use tonic::Status;
 
 use crate::context::ServerContext;
-use crate::grpc_status::{status, task_failed};
 
 /// A stage with more tasks of one status than this gets a single entry for them.
 const LISTED_OF_STAGE_MAX: usize = 3;

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_proto::v1::{ListQuotasResponse, Quota, SetQuotaRequest};
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::status;
+use runyard_requests::names;
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{self, Grants, PROJECT_WEIGHT_MAX};
 use runyard_state::{Command, SetQuota, State};
 use runyard_types::{ByteSize, ProjectName};
 use tonic::Status;
 
-use super::names;
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
-use crate::proposals::propose_idempotent;
 
 /// Returns a project's quota and usage. `gpus_held` has each project's thousandths of a GPU.
 fn quota_with_usage(

@@ -16,16 +16,16 @@ use runyard_proto::v1::{
     PauseRepositoryRequest, RemoveRepositoryResponse, Repository, RepositoryRequest,
     SetRepositoryRequest,
 };
+use runyard_requests::auth::authentication;
+use runyard_requests::grpc_status::status;
+use runyard_requests::names;
 use runyard_state::entity::{self, RepositoryRef};
 use runyard_state::{RepositoryChange, State};
 use runyard_types::Name;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
-use super::names;
-use crate::auth::authentication;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
 
 /// How long a request may take if it waits for a poll. Clients give up after 20 seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -4,7 +4,6 @@
 mod data_trigger;
 mod decide_stage;
 mod diagnosis;
-pub(crate) mod event_view;
 mod events;
 mod exclusive;
 mod expiry;
@@ -42,13 +41,14 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
 pub(super) use self::list::listed_run;
+use runyard_requests::auth::{authentication, authorization};
+use runyard_requests::grpc_status::{self, status};
+use runyard_requests::names;
+use runyard_requests::proposals::{already_applied, propose_idempotent};
+
 use super::models::lineage;
-use super::names;
-use crate::auth::{authentication, authorization};
 use crate::cluster::follower_reads::STALE_READ_HEADER;
 use crate::context::ServerContext;
-use crate::grpc_status::{self, status};
-use crate::proposals::{already_applied, propose_idempotent};
 
 /// Implements the `Runs` gRPC service.
 #[derive(Debug, Clone)]

@@ -6,17 +6,17 @@ use runyard_pipeline::{Pipeline, SecretName, missing_secrets};
 use runyard_proto::v1::{
     ListSecretsRequest, ListSecretsResponse, RemoveSecretRequest, SecretInfo, SetSecretRequest,
 };
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::status;
+use runyard_requests::names;
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Secret;
 use runyard_state::{Command, RemoveSecret, State};
 use runyard_support::error_chain;
 use runyard_types::ProjectName;
 use tonic::Status;
 
-use super::names;
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
-use crate::proposals::propose_idempotent;
 
 fn secret_info(name: &SecretName, secret: &Secret) -> SecretInfo {
     SecretInfo {

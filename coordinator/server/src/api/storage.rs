@@ -17,6 +17,9 @@ use runyard_proto::v1::{
     ExplainStorageRequest, ExplainStorageResponse, GetRetentionRequest, MeasureStorageRequest,
     MeasureStorageResponse, RetentionPolicy, SetRetentionRequest,
 };
+use runyard_requests::auth::authentication;
+use runyard_requests::grpc_status::status;
+use runyard_requests::names;
 use runyard_state::State;
 use runyard_transport::FairPermit;
 use runyard_types::ProjectName;
@@ -24,10 +27,7 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use self::job::{JobStream, StorageJob};
-use super::names;
-use crate::auth::authentication;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
 
 /// Maximum number of requests that scan the store at once. Each holds a project's roots in memory.
 const SCANS_MAX: usize = 2;

@@ -8,17 +8,17 @@ use runyard_proto::v1::{
     ExtendSweepRequest, ExtendSweepResponse, GetSweepRequest, StopSweepRequest, StopSweepResponse,
     Sweep, SweepProgress,
 };
+use runyard_requests::auth::{authentication, authorization};
+use runyard_requests::grpc_status::{self, status};
+use runyard_requests::names;
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Run;
 use runyard_state::{Command, ExtendSweep, State, StopSweep};
 use runyard_transport::task::blocking;
 use runyard_types::{DurationMs, TaskKey};
 use tonic::{Request, Response, Status};
 
-use super::names;
-use crate::auth::{authentication, authorization};
 use crate::context::ServerContext;
-use crate::grpc_status::{self, status};
-use crate::proposals::propose_idempotent;
 
 /// Implements the `Sweeps` gRPC service.
 #[derive(Debug, Clone)]

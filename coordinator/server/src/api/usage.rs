@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use runyard_proto::v1::{Usage, UsageRequest, UsageResponse};
+use runyard_requests::grpc_status::status;
 use runyard_state::State;
 use runyard_state::entity::{Grants, USAGE_DAY, UsageTotals};
 use runyard_support::wall_ms;
@@ -11,7 +12,6 @@ use runyard_types::TimestampMs;
 use tonic::Status;
 
 use crate::context::ServerContext;
-use crate::grpc_status::status;
 
 const HOUR_MS: f64 = 3_600_000.0;
 

@@ -5,6 +5,10 @@ use runyard_proto::v1::{
     ListUsersRequest, ListUsersResponse, NodeBinding, RemoveUserRequest, RemoveUserResponse,
     RevokeTokenRequest, SetUserRequest, TokenInfo, User,
 };
+use runyard_requests::auth::authentication::{self, Principal};
+use runyard_requests::grpc_status::{refused, status};
+use runyard_requests::names;
+use runyard_requests::proposals::{propose_idempotent, with_key};
 use runyard_state::entity::{self, Grants, JoinBinding, Role, Token, TokenKind};
 use runyard_state::{
     BindToken, Command, CreateToken, IssueToken, RemoveUser, RevokeToken, SetUser,
@@ -15,11 +19,7 @@ use runyard_transport::token::{JoinToken, UserToken};
 use runyard_types::{DurationMs, Name, Price, ProjectName};
 use tonic::{Request, Status};
 
-use super::names;
-use crate::auth::authentication::{self, Principal};
 use crate::context::ServerContext;
-use crate::grpc_status::{refused, status};
-use crate::proposals::{propose_idempotent, with_key};
 
 /// Removes a user.
 pub(super) async fn remove_user(

@@ -15,6 +15,9 @@ use runyard_proto::agent::{EnterRequest, to_agent};
 use runyard_proto::v1::errand::What;
 use runyard_proto::v1::workers_server::Workers;
 use runyard_proto::v1::{Errand, OpenRequest, WorkerOutput};
+use runyard_requests::auth::authentication;
+use runyard_requests::grpc_status::status;
+use runyard_requests::{admission, names};
 use runyard_transport::retry::busy;
 use runyard_transport::{FairLimiter, task};
 use runyard_types::ProjectName;
@@ -26,12 +29,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::relay::{ExecSession, relay};
 use self::target::WorkerLocation;
-use super::names;
-use crate::admission;
 use crate::agents::exec_tunnel::AgentStream;
-use crate::auth::authentication;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
 
 /// Limits on open tunnels: in total, and per user.
 const TUNNELS_MAX: usize = 2_048;

@@ -10,6 +10,7 @@ use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::peer::RenewRequest;
 use runyard_proto::v1::PeerView;
 use runyard_replication::{ReplicatedState, SKEW_MS_MAX, describe_skew};
+use runyard_requests::grpc_status::status;
 use runyard_state::entity::Peer;
 use runyard_state::{Command, RemovePeer, STATE_VERSION, State};
 use runyard_support::{VERSION, wall_ms};
@@ -20,8 +21,7 @@ use tonic::{Code, Status};
 use super::context::ClusterContext;
 use super::health::PeerHealth;
 use super::membership::set_allow_two_voters;
-use crate::admission::disks::OK;
-use crate::grpc_status::status;
+use crate::health::disks::OK;
 
 /// A peer counts as silent after this long. Healthy peers send several messages per second.
 const SILENCE_THRESHOLD_MS: u64 = 3_000;

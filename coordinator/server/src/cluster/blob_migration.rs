@@ -32,8 +32,9 @@ use tonic::Status;
 
 pub(crate) use self::checks::answer_check;
 pub(crate) use self::following::follow_moves;
+use runyard_requests::grpc_status;
+
 use super::context::ClusterContext;
-use crate::grpc_status;
 
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -314,6 +315,7 @@ mod tests {
             blobs: None,
             peer_listen: any,
             node_timeouts: Default::default(),
+            commit: "",
         };
         let started_at = start(config, CancellationToken::new()).await.expect("it serves");
         let ctx = started_at.ctx();

@@ -69,7 +69,7 @@ impl CollectionHold {
 
     /// Ends the hold. Fails unless it has lasted until now.
     pub(crate) async fn release(mut self, ctx: &ClusterContext) -> Result<(), Status> {
-        ctx.replicated.linearizable_view().await.map_err(crate::grpc_status::status)?;
+        ctx.replicated.linearizable_view().await.map_err(runyard_requests::grpc_status::status)?;
         let is_open = match &mut self.grantor {
             HoldGrantor::Local { .. } => true,
             HoldGrantor::Leader { stream, requested_at } => {

@@ -6,14 +6,14 @@ use runyard_blobs::BlobStore;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::ReplicatedState;
+use runyard_requests::admission::AdmissionControl;
+use runyard_requests::audit::AuditLog;
+use runyard_requests::auth::failure_limiter::AuthFailureLimiter;
 use runyard_tracking::TrackingStore;
 
 use super::blob_migration::BlobMigration;
 use super::raft_transport::PeerTransport;
-use crate::admission::AdmissionControl;
-use crate::admission::disks::DiskMonitor;
-use crate::audit::AuditLog;
-use crate::auth::failure_limiter::AuthFailureLimiter;
+use crate::health::disks::DiskMonitor;
 
 /// The handles that membership, request routing and cluster administration use.
 #[derive(Debug, Clone)]

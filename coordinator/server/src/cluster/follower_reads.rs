@@ -5,15 +5,15 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderName, Request, Response};
 use runyard_replication::ReplicatedState;
+use runyard_requests::grpc_status::status;
+use runyard_requests::rpc_policy::{self, ReadConsistency};
 use runyard_types::DurationMs;
 use tonic::Status;
 use tower::ServiceExt as _;
 
 use super::membership::has_left;
 use super::removed_members;
-use crate::grpc_status::status;
 use crate::metrics::METRICS_PATH;
-use crate::rpc_policy::{self, ReadConsistency};
 
 /// Request header by which a client accepts a stale read.
 pub(crate) const STALE_READ_HEADER: HeaderName = HeaderName::from_static("runyard-stale");

@@ -4,6 +4,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::body::Body;
 use axum::http::{Request, Response};
+use runyard_mlflow::policy as mlflow_policy;
+use runyard_requests::rpc_policy::{self, TrafficClass};
 use runyard_transport::retry::is_not_executed;
 use runyard_transport::{ClientIdentity, ConnectInfo, TlsIdentity};
 use tokio_util::sync::CancellationToken;
@@ -14,8 +16,6 @@ use tower::ServiceExt as _;
 use super::forwarded_caller;
 use super::raft_transport::PeerTransport;
 use super::scoped_response::{end_on_cancel, is_grpc, unavailable, unavailable_not_executed};
-use crate::mlflow_policy;
-use crate::rpc_policy::{self, TrafficClass};
 
 /// The class of connection that a forwarded request uses. Classes are kept apart because unread
 /// responses fill a connection's flow-control window and block its other requests.

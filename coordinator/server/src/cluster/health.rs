@@ -12,7 +12,7 @@ use runyard_proto::peer::Envelope;
 use runyard_proto::v1::DiskRoom;
 use tokio::time::Instant;
 
-use crate::admission::disks::DiskMonitor;
+use crate::health::disks::DiskMonitor;
 
 /// How often a peer sends its disk status.
 const DISK_STATUS_INTERVAL: Duration = Duration::from_secs(2);

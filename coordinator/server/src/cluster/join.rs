@@ -13,6 +13,10 @@ use runyard_encryption::EncryptionKey;
 use runyard_proto::peer::group_client::GroupClient;
 use runyard_proto::peer::group_server::Group;
 use runyard_proto::peer::{EnterRequest, EnterResponse, KnownPeer};
+use runyard_requests::admission;
+use runyard_requests::auth::join_token::{JoinRequester, JoinTokenVerifier, PresentedToken};
+use runyard_requests::grpc_status::status;
+use runyard_requests::proposals::with_key;
 use runyard_state::entity::{JoinedMember, Token, TokenKind};
 use runyard_state::{Command, JoinPeer, STATE_VERSION};
 use runyard_support::VERSION;
@@ -26,10 +30,6 @@ use rustls::pki_types::CertificateDer;
 use tonic::{Request, Response, Status};
 
 use super::context::ClusterContext;
-use crate::admission;
-use crate::auth::join_token::{JoinRequester, JoinTokenVerifier, PresentedToken};
-use crate::grpc_status::status;
-use crate::proposals::with_key;
 
 /// Timeout for the join request. The cluster may have to elect a leader first.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);

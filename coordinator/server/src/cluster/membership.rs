@@ -6,6 +6,8 @@ use std::time::Duration;
 use runyard_consensus::{MembershipChange, PeerId, ProposeError};
 use runyard_leader::membership::{allows_two_voters, joined_replacement_peers, replaced_peers};
 use runyard_replication::ReplicatedState;
+use runyard_requests::grpc_status::status;
+use runyard_requests::proposals::with_key;
 use runyard_state::{Command, SetSettings};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -14,8 +16,6 @@ use tonic::Status;
 use super::admin::is_reachable;
 use super::context::ClusterContext;
 use crate::agents::service::welcome;
-use crate::grpc_status::status;
-use crate::proposals::with_key;
 
 /// Minimum interval between passes.
 const INTERVAL: Duration = Duration::from_millis(500);

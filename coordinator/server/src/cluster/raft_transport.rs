@@ -31,7 +31,7 @@ use super::handshake::{LocalPeer, PeerProgress};
 use super::health::PeerHealthTable;
 use super::removed_members;
 use super::rollback_detection::{self, PeerProgressStore};
-use crate::admission::disks::DiskMonitor;
+use crate::health::disks::DiskMonitor;
 
 /// Timeout for connecting to a peer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -10,8 +10,13 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response};
 use runyard_consensus::{CoreStatus, RaftRole};
+use runyard_mlflow::error::from_router_error;
+use runyard_mlflow::policy as mlflow_policy;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::ReplicatedState;
+use runyard_requests::admission::AdmissionControl;
+use runyard_requests::http_error::status_response;
+use runyard_requests::rpc_policy::is_exempt_from_memory_limit;
 use runyard_transport::{ClientIdentity, ConnectInfo};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -29,13 +34,8 @@ use super::removed_members::{self, PeerRemovalRequest};
 use super::scoped_response::{
     end_on_cancel, is_grpc, refused, unavailable, unavailable_not_executed,
 };
-use crate::admission::AdmissionControl;
-use crate::admission::disks::DiskMonitor;
-use crate::admission::readiness::readiness;
-use crate::http_error::status_response;
-use crate::mlflow_error::from_router_error;
-use crate::mlflow_policy;
-use crate::rpc_policy::is_exempt_from_memory_limit;
+use crate::health::disks::DiskMonitor;
+use crate::health::readiness::readiness;
 
 /// The current leader, as last reported by Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

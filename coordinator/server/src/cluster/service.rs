@@ -13,6 +13,9 @@ use runyard_proto::peer::{
 };
 use runyard_proto::v1::{AuditEntry, AuditRequest};
 use runyard_replication::{ReplicatedState, state_digest};
+use runyard_requests::audit::AuditLog;
+use runyard_requests::audit::stream::stream_dir;
+use runyard_requests::grpc_status::status;
 use runyard_state::{Command, SetPeer};
 use runyard_support::VERSION;
 use runyard_transport::task::blocking;
@@ -28,9 +31,6 @@ use super::handshake::PeerHandshakeError;
 use super::membership::has_left;
 use super::raft_transport::PeerTransport;
 use super::{blob_migration, collection_hold, removed_members, rollback_detection, snapshots};
-use crate::audit::AuditLog;
-use crate::audit::stream::stream_dir;
-use crate::grpc_status::status;
 
 /// How long a digest request waits for this peer to reach the leader's index and snapshot its state
 /// there.
@@ -213,7 +213,7 @@ impl Peer for PeerService {
 
         let digest = blocking(move || state_digest(&snapshot.state))
             .await
-            .map_err(crate::grpc_status::task_failed("compute the state digest"))?;
+            .map_err(runyard_requests::grpc_status::task_failed("compute the state digest"))?;
         Ok(Response::new(StateDigest {
             digest: digest.as_bytes().to_vec().into(),
             version: VERSION.to_owned(),

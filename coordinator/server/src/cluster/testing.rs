@@ -27,6 +27,7 @@ pub(super) async fn serve(
         blobs: Some(blobs.to_owned()),
         peer_listen: "127.0.0.1:0".parse().expect("an address"),
         node_timeouts: Default::default(),
+        commit: "",
     };
     start(config, CancellationToken::new()).await
 }

@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use runyard_blobs::BlobStore;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::ReplicatedState;
+use runyard_requests::grpc_status::status;
 use runyard_state::entity::{ClusterSettings, ReleaseVersion};
 use runyard_state::{Command, STATE_VERSION, SetSettings, SetVersion, State};
 use runyard_support::{VERSION, write_atomically};
 use tonic::Status;
-
-use crate::grpc_status::status;
 
 /// File in the coordinator's directory that holds the version of the binary that last ran there.
 const VERSION_FILE: &str = "version";

@@ -10,13 +10,13 @@ use runyard_history::archive::write::append;
 use runyard_leader::requeue::Requeue;
 use runyard_leader::retention::{ArchiveBatch, RetentionPolicy, next_archive_batch};
 use runyard_replication::ProposalError;
+use runyard_requests::grpc_status;
 use runyard_state::Command;
 use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
 use tonic::Status;
 
 use super::context::ControllerContext;
-use crate::grpc_status;
 
 const RETENTION: RetentionPolicy =
     RetentionPolicy { tasks: 4_000, tasks_batch: 1_000, events_batch: 10_000 };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_backup::{BackupAction, create_scheduled, next_due, prune, prune_saved};
+use runyard_requests::grpc_status::{self, status};
 use runyard_state::entity::BackupSchedule;
 use runyard_state::{Command, RecordBackup};
 use runyard_support::wall_ms;
@@ -14,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::context::ControllerContext;
-use crate::grpc_status::{self, status};
 
 /// Delay before a new leader's first backup, so that more urgent work comes first. Capped at the
 /// backup interval.

@@ -9,13 +9,13 @@ use runyard_leader::soft_state::LeaderSoftState;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::CheckReport;
 use runyard_replication::ReplicatedState;
+use runyard_requests::audit::AuditLog;
 use runyard_tracking::TrackingStore;
 
 use crate::agents::callbacks::PendingCallbacks;
 use crate::agents::connectivity::ConnectivityMonitor;
 use crate::agents::context::{ConnectivityContext, InputLookupContext, ReportContext};
 use crate::agents::input_lookup::FingerprintLookups;
-use crate::audit::AuditLog;
 use crate::metrics::counters::EventCounters;
 
 /// The handles that the leader's controllers use.

@@ -21,6 +21,7 @@ use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::model_root;
 use runyard_pipeline::{Gate, ModelRef, StageKind};
 use runyard_replication::{ProposalError, StateView};
+use runyard_requests::grpc_status::{self, status, store_unavailable};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, DecideGate, FailTask, State};
 use runyard_support::truncate_with_ellipsis;
@@ -36,7 +37,6 @@ use self::rows::child_input;
 use self::stored_rows::view_with_gate_run;
 use super::RETRY_INTERVAL;
 use super::context::ControllerContext;
-use crate::grpc_status::{self, status, store_unavailable};
 
 /// Number of gates evaluated concurrently. More than one, so that a gate that takes minutes does
 /// not block others; but few, because each may use gigabytes of memory.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use runyard_leader::liveness::{RESET_MS, liveness_commands, prune_reports, unapplied_reports};
 use runyard_leader::requeue::Requeue;
+use runyard_requests::grpc_status::status;
 use runyard_state::State;
 use runyard_state::entity::Liveness;
 use tonic::Status;
@@ -11,7 +12,6 @@ use tonic::Status;
 use super::context::ControllerContext;
 use super::upgrade;
 use crate::agents::{ingest, lost_logs};
-use crate::grpc_status::status;
 
 /// Maximum interval between passes. A pass runs sooner if a node's heartbeat deadline comes first.
 const POLL_INTERVAL_MS: u64 = 1_000;

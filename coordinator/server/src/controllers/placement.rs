@@ -4,10 +4,10 @@ use std::time::Instant;
 
 use runyard_leader::requeue::Requeue;
 use runyard_leader::scheduling::placement::place_queued_tasks;
+use runyard_requests::grpc_status::status;
 use tonic::Status;
 
 use super::context::ControllerContext;
-use crate::grpc_status::status;
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();

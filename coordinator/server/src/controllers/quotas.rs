@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use runyard_leader::requeue::Requeue;
+use runyard_requests::grpc_status::status;
 use runyard_state::{Command, RecordStorageUsage};
 use runyard_types::ByteSize;
 use tonic::Status;
 
 use super::context::ControllerContext;
-use crate::grpc_status::status;
 
 /// Polling interval when the state does not change.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -2,11 +2,11 @@
 
 use runyard_encryption::{decrypt_secret, encrypt_secret};
 use runyard_leader::requeue::Requeue;
+use runyard_requests::grpc_status::{internal, status};
 use runyard_state::{Command, ReencryptSecret};
 use tonic::Status;
 
 use super::context::ControllerContext;
-use crate::grpc_status::{internal, status};
 
 /// Number of secrets re-encrypted per batch. Each is at most 64 KiB.
 pub(crate) const BATCH_SIZE: usize = 64;

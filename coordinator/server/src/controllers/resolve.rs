@@ -19,6 +19,7 @@ use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, tas
 use runyard_leader::stage_spec;
 use runyard_pipeline::Stage;
 use runyard_proto::v1::CodeFile;
+use runyard_requests::grpc_status::{self, status};
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task, TaskState};
 use runyard_state::{Command, Resolution, ResolveTasks, State};
 use runyard_transport::task::blocking;
@@ -31,7 +32,6 @@ use self::mounts::{FingerprintStatus, MountPolicy};
 use self::previous_inputs::CacheKeyHistory;
 use self::selected_files::SelectedFiles;
 use super::context::ControllerContext;
-use crate::grpc_status::{self, status};
 use crate::stage_cache;
 
 /// Maximum number of tasks resolved per log entry.

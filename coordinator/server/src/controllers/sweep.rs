@@ -17,6 +17,7 @@ use runyard_leader::sweep::{
 use runyard_pipeline::{Pipeline, Stage, StartWith};
 use runyard_proto::v1::CodeFile;
 use runyard_replication::{ProposalError, StateView};
+use runyard_requests::grpc_status::{self, status};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, State, SweepStep};
 use runyard_support::wall_ms;
@@ -25,7 +26,6 @@ use runyard_types::{Digest, ProjectName, RunName, StageName, TimestampMs, decode
 use tonic::{Code, Status};
 
 use super::context::ControllerContext;
-use crate::grpc_status::{self, status};
 
 /// How often a running sweep is checked without a change, for its budget and its trials' rungs.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use runyard_replication::ReplicatedState;
+use runyard_requests::latency::LatencyMetrics;
 use runyard_state::{EventKind, EventNumber, State};
 use runyard_telemetry::{Histogram, PrometheusEncoder};
 use runyard_types::{AttemptKey, Cause, Outcome, Parent, TaskKey, TimestampMs};
 use tokio_util::sync::CancellationToken;
 
 use super::collection::CollectionMetrics;
-use super::latency::LatencyMetrics;
 use crate::stage_cache;
 
 /// Minimum interval between counts. Events stay in the state for much longer than this.
@@ -30,7 +30,7 @@ const STAGES_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub(crate) struct EventCounters {
     counts: Mutex<EventCounts>,
-    pub(crate) latency: LatencyMetrics,
+    pub(crate) latency: Arc<LatencyMetrics>,
     pub(crate) collections: CollectionMetrics,
 }
 

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
 use runyard_blobs::{BlobStore, StoreError};
+use runyard_ci::repositories::access::RepositoryAccess;
 use runyard_datadir::directory::ServerIdentity;
 use runyard_history::curves::SummaryCache;
 use runyard_history::read_model::store::ReadModel;
@@ -12,20 +13,19 @@ use runyard_leader::node_timeouts::NodeTimeouts;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::ReplicatedState;
+use runyard_requests::admission::AdmissionControl;
+use runyard_requests::audit::AuditLog;
+use runyard_requests::auth::failure_limiter::AuthFailureLimiter;
 use runyard_tracking::TrackingStore;
 use runyard_transport::task::blocking;
 
 use super::ServerError;
-use crate::admission::AdmissionControl;
-use crate::admission::disks::DiskMonitor;
-use crate::audit::AuditLog;
-use crate::auth::failure_limiter::AuthFailureLimiter;
 use crate::cluster::blob_migration::BlobMigration;
 use crate::cluster::raft_transport::PeerTransport;
 use crate::context::ServerContext;
 use crate::controllers;
+use crate::health::disks::DiskMonitor;
 use crate::metrics::counters::EventCounters;
-use crate::repositories::access::RepositoryAccess;
 
 /// The handles that a coordinator has whether or not it is the leader.
 #[derive(Debug, Clone)]
@@ -34,6 +34,7 @@ pub(crate) struct BaseContext {
     pub(super) read_model: Arc<ReadModel>,
     pub(super) metric_summaries: Arc<SummaryCache>,
     pub(super) identity: Arc<ClusterIdentity>,
+    pub(super) commit: &'static str,
     /// Open on every peer, so that a new leader's index is nearly up to date. Only the leader
     /// writes.
     pub(super) store: Arc<BlobStore>,
@@ -105,6 +106,7 @@ impl BaseContext {
             read_model: Arc::clone(&self.read_model),
             metric_summaries: Arc::clone(&self.metric_summaries),
             identity: Arc::clone(&self.identity),
+            commit: self.commit,
             audit: Arc::clone(&self.audit),
             admission: Arc::clone(&self.admission),
             disks: Arc::clone(&self.disks),

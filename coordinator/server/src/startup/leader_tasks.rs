@@ -15,7 +15,7 @@ use super::base_context::BaseContext;
 use super::routes::routes;
 use crate::cluster::versions;
 use crate::context::ServerContext;
-use crate::controllers;
+use crate::{ci, controllers};
 
 /// Starts the leader's work, which runs until `term_stop` is cancelled. Returns the router for users and
 /// agents.
@@ -31,7 +31,7 @@ pub(super) async fn start_leader_tasks(
     }
 
     controllers::start(&ctx.controller_context(), tracker, term_stop);
-    crate::ci::start(ctx, tracker, term_stop);
+    runyard_ci::start(&ci::context(ctx), tracker, term_stop);
     let summaries = crate::api::experiments::summaries::run(ctx.clone(), term_stop.clone());
     drop(task::spawn("metric summaries", tracker.track_future(summaries)));
     let closed =

@@ -7,6 +7,7 @@ use runyard_consensus::OsDisk;
 use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_pki::authority::CaSet;
 use runyard_proto::peer::peer_server::PeerServer;
+use runyard_requests::audit::shared_copies::{self, AuditLocation};
 use runyard_transport::limits::{MESSAGE_BYTES_MAX, server};
 use runyard_transport::{Audience, ListenerControl, TlsListener, listen, task};
 use tokio::sync::watch;
@@ -15,7 +16,6 @@ use tokio_util::task::TaskTracker;
 
 use super::base_context::BaseContext;
 use super::{ServerError, leadership, routes};
-use crate::audit::shared_copies::{self, AuditLocation};
 use crate::cluster::announce::announce;
 use crate::cluster::certificate_renewal::{
     self, CertRenewalError, CertificateSubject, ListenerCertificate,

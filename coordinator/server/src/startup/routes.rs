@@ -17,6 +17,7 @@ use runyard_proto::v1::runs_server::RunsServer;
 use runyard_proto::v1::storage_server::StorageServer;
 use runyard_proto::v1::sweeps_server::SweepsServer;
 use runyard_proto::v1::workers_server::WorkersServer;
+use runyard_requests::auth::{blob_access, middleware};
 use runyard_transport::flow_control;
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
 
@@ -33,7 +34,6 @@ use crate::api::runs::RunsService;
 use crate::api::storage::StorageService;
 use crate::api::sweeps::SweepsService;
 use crate::api::workers::WorkersService;
-use crate::auth::{blob_access, middleware};
 use crate::cluster::follower_reads::FollowerReads;
 use crate::cluster::join::PeerJoinService;
 use crate::context::ServerContext;
@@ -56,7 +56,7 @@ pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
         .add_service(blobs(&ctx));
 
     let services = middleware::guard_services(&ctx.auth_context(), routes.into_axum_router());
-    FollowerReads::new(replicated, ctx.identity.peer, services, metrics_only_router(ctx))
+    FollowerReads::new(replicated, ctx.identity.peer, services, metrics_only_router(&ctx))
 }
 
 /// Builds the full router of a leader or standalone coordinator, behind the auth middleware.
@@ -76,7 +76,8 @@ pub(super) fn routes(ctx: &ServerContext, base: &BaseContext) -> axum::Router {
 /// Merges `services` with the HTTP routes, all behind the auth middleware.
 pub(crate) fn with_auth(ctx: &ServerContext, services: tonic::service::Routes) -> axum::Router {
     let services = middleware::guard_services(&ctx.auth_context(), services.into_axum_router());
-    web::router(ctx.clone(), services.clone()).merge(mlflow::router(ctx)).merge(services)
+    let mlflow = runyard_mlflow::router(&mlflow::context(ctx));
+    web::router(ctx, services.clone()).merge(mlflow).merge(services)
 }
 
 /// Builds the blob service, with per-project access checks.
@@ -101,6 +102,7 @@ pub(crate) fn blobs(ctx: &ServerContext) -> BlobsServer<BlobService> {
 
 /// Builds the gRPC services for users and agents.
 pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
+    let mlflow_calls = runyard_mlflow::calls(&mlflow::context(ctx));
     tonic::service::Routes::from(axum::Router::new())
         .add_service(
             RunsServer::new(RunsService::new(ctx.clone()))
@@ -141,7 +143,10 @@ pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(
-            AgentServer::new(AgentService::new(ctx.session_context(), mlflow::calls(ctx)))
+            AgentServer::new(AgentService::new(ctx.session_context(), mlflow_calls))
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
 }
+
+#[cfg(test)]
+mod tests;

@@ -16,7 +16,6 @@ use runyard_support::wall_ms;
 use runyard_telemetry::{GpuMetrics, PrometheusEncoder};
 use runyard_types::{TimestampMs, WorkerKey};
 
-use crate::build_info::COMMIT;
 use crate::cluster::expiry;
 use crate::context::ServerContext;
 
@@ -48,10 +47,9 @@ pub(super) fn text(ctx: &ServerContext, query: &MetricsQuery) -> String {
     let state = &view.state;
 
     let mut encoder = PrometheusEncoder::default();
-    let commit = COMMIT;
     encoder
         .gauge("runyard_build_info", "The version of this coordinator.")
-        .sample(&[("version", env!("CARGO_PKG_VERSION")), ("commit", commit)], 1.0);
+        .sample(&[("version", env!("CARGO_PKG_VERSION")), ("commit", ctx.commit)], 1.0);
     encode_raft(ctx, &mut encoder);
     encode_disks(ctx, &mut encoder);
     encode_read_model(ctx, &mut encoder);

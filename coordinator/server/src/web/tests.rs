@@ -2,6 +2,7 @@
 
 mod actions;
 mod browser;
+mod sse;
 mod static_files;
 mod user_files;
 

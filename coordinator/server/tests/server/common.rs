@@ -74,6 +74,7 @@ impl Group {
             blobs: is_peer.then(|| dir.path().join("shared")),
             peer_listen: "127.0.0.1:0".parse().expect("an address"),
             node_timeouts: Default::default(),
+            commit: "",
         };
         let started = start(config, stop.clone()).await.expect("starts");
         Self {

@@ -53,6 +53,7 @@ impl Coordinator {
             blobs: None,
             peer_listen: "127.0.0.1:0".parse().expect("an address"),
             node_timeouts: Default::default(),
+            commit: "",
         };
         let started = start(config, stop.clone()).await.expect("starts");
         let address = started.address.to_string();
@@ -504,6 +505,7 @@ async fn a_second_server_on_the_directory_and_a_taken_port_are_refused() {
         blobs: None,
         peer_listen: "127.0.0.1:0".parse().expect("an address"),
         node_timeouts: Default::default(),
+        commit: "",
     };
     let error = start(config(&dir.path().join("one"), "127.0.0.1:0"), CancellationToken::new())
         .await

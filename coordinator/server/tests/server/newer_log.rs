@@ -70,6 +70,7 @@ async fn f20_coordinator_stops_at_unreadable_log_entry_without_data_loss() {
             blobs: None,
             peer_listen: "127.0.0.1:0".parse().expect("an address"),
             node_timeouts: Default::default(),
+            commit: "",
         };
         // Run once first, so that there is data to lose.
         let stop = CancellationToken::new();
@@ -117,6 +118,7 @@ async fn f20_binary_older_than_state_version_exits_without_changing_data() {
             blobs: None,
             peer_listen: "127.0.0.1:0".parse().expect("an address"),
             node_timeouts: Default::default(),
+            commit: "",
         };
         let refused = start(config, CancellationToken::new()).await.expect_err("too old");
         let wanted = format!("the state has version {}", STATE_VERSION + 1);

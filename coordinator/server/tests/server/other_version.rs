@@ -19,6 +19,7 @@ async fn f20_state_is_backed_up_only_when_binary_version_changes() {
             blobs: None,
             peer_listen: "127.0.0.1:0".parse().expect("an address"),
             node_timeouts: Default::default(),
+            commit: "",
         };
         let stop = CancellationToken::new();
         let started = start(config, stop.clone()).await?;

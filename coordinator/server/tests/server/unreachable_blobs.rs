@@ -56,6 +56,7 @@ async fn f12_leader_without_blob_directory_transfers_leadership() {
         blobs: Some(blobs.clone()),
         peer_listen: "127.0.0.1:0".parse().expect("an address"),
         node_timeouts: Default::default(),
+        commit: "",
     };
     let stop = CancellationToken::new();
     let second = start(config, stop.clone()).await.expect("starts");

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use runyard_leader::secrets::delivery::secrets_for_git_lookup;
 use runyard_pipeline::SecretName;
 use runyard_proto::agent::{GitLookup, Secret};
+use runyard_requests::audit::AuditRecord;
+use runyard_requests::grpc_status::status;
 use runyard_state::RunRef;
 use runyard_support::{error_chain, wall_ms};
 use runyard_types::NodeName;
 use tonic::Status;
 
 use crate::agents::context::InputLookupContext;
-use crate::audit::AuditRecord;
-use crate::grpc_status::status;
 
 /// A git requirement of a run. Runs share no lookups, because their access may differ.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,6 +8,7 @@ use runyard_blobs::segment::{Segment, SegmentRecord};
 use runyard_leader::soft_state::SessionSender;
 use runyard_proto::agent::{TailRequest, ToAgent, to_agent};
 use runyard_proto::v1::LogRecord;
+use runyard_requests::grpc_status;
 use runyard_state::entity::{Liveness, SealProgress};
 use runyard_transport::task::blocking;
 use runyard_types::WorkerKey;
@@ -15,7 +16,6 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::agents::context::LogReaderContext;
-use crate::grpc_status;
 
 /// A request to read one worker's log.
 #[derive(Debug, Clone)]

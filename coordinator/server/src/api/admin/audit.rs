@@ -8,14 +8,16 @@ use futures::future::{join_all, ready};
 use futures::stream::once;
 use futures::{Stream, StreamExt as _};
 use runyard_proto::v1::{AuditEntry, AuditRequest};
+use runyard_requests::audit::shared_copies::AuditLocation;
+use runyard_requests::audit::stream::{
+    AuditEntryReceiver, BUFFERED_ENTRIES_MAX, stream_dir, stream_location,
+};
 use runyard_transport::task::{self, blocking};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::audit::shared_copies::AuditLocation;
-use crate::audit::stream::{AuditEntryReceiver, BUFFERED_ENTRIES_MAX, stream_dir, stream_location};
 use crate::cluster::raft_transport::PeerTransport;
 use crate::context::ServerContext;
 

@@ -6,6 +6,9 @@ use runyard_proto::v1::{
     BackupChunk, BackupFile, BackupRequest, BackupSchedule, ListBackupsResponse,
     ScheduleBackupsRequest,
 };
+use runyard_requests::auth::authentication::{self, Principal};
+use runyard_requests::grpc_status::{self, status};
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::{Command, SetSettings, State, entity};
 use runyard_support::error_chain;
 use runyard_transport::task::blocking;
@@ -15,12 +18,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::backup_stream;
-use crate::auth::authentication::{self, Principal};
 use crate::cluster::collection_hold::CollectionHold;
 use crate::cluster::follower_reads::STALE_READ_HEADER;
 use crate::context::ServerContext;
-use crate::grpc_status::{self, status};
-use crate::proposals::propose_idempotent;
 
 /// Returns the backup schedule and the outcome of the last scheduled backup.
 pub(super) fn schedule(state: &State) -> BackupSchedule {

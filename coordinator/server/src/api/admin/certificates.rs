@@ -9,6 +9,8 @@ use runyard_proto::v1::{
     Certificate, ListCertificatesResponse, RotateAuthorityRequest, RotateAuthorityResponse,
     RotateCertificateRequest, RotateCertificateResponse,
 };
+use runyard_requests::grpc_status::status;
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::{Command, SetCaBundle, State, entity};
 use runyard_support::{error_chain, format_rfc3339, wall_ms};
 use runyard_transport::CertValidity;
@@ -20,8 +22,6 @@ use crate::api::nodes::{node_name, node_not_found_error, view};
 use crate::cluster::admin;
 use crate::cluster::certificates::{PeerCertificates, certificates};
 use crate::context::ServerContext;
-use crate::grpc_status::status;
-use crate::proposals::propose_idempotent;
 
 /// Timeout for all coordinators to present certificates from the new CA.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,16 +3,15 @@
 use runyard_proto::v1::{
     FinalizeRequest, RemovePeerRequest, StatusRequest, StatusResponse, TransferLeaderRequest,
 };
+use runyard_requests::auth::authentication;
 use runyard_support::{VERSION, wall_ms};
 use tonic::{Request, Status};
 
 use super::{backups, invitations};
-use crate::admission::disks;
 use crate::api::users;
-use crate::auth::authentication;
-use crate::build_info::COMMIT;
 use crate::cluster::{admin, expiry, versions};
 use crate::context::ServerContext;
+use crate::health::disks;
 
 /// Returns the status of the cluster as this coordinator sees it.
 pub(crate) async fn cluster_status(
@@ -26,7 +25,7 @@ pub(crate) async fn cluster_status(
 
     Ok(StatusResponse {
         version: VERSION.to_owned(),
-        commit: COMMIT.to_owned(),
+        commit: ctx.commit.to_owned(),
         group: cluster.id.clone(),
         generation: cluster.generation,
         peer: cluster.peer,

@@ -7,6 +7,8 @@ use runyard_proto::v1::{
     RevokeTokenRequest,
 };
 use runyard_replication::ProposalError;
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::{refused, status};
 use runyard_state::entity::{Peer, Token, TokenKind};
 use runyard_state::{Command, ReplacePeer, State};
 use runyard_support::wall_ms;
@@ -14,11 +16,9 @@ use runyard_types::TimestampMs;
 use tonic::Status;
 
 use crate::api::users;
-use crate::auth::authentication::Principal;
 use crate::cluster::admin::parse_peer_id;
 use crate::cluster::membership::set_allow_two_voters;
 use crate::context::ServerContext;
-use crate::grpc_status::{refused, status};
 
 /// The token name that is used if no host was specified.
 const DEFAULT_TOKEN_NAME: &str = "a new coordinator";

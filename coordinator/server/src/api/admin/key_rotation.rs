@@ -6,15 +6,15 @@
 
 use runyard_encryption::reencrypt_ca_bundle;
 use runyard_proto::v1::RotateSealingKeyResponse;
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::{internal, status};
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Ciphertext;
 use runyard_state::{Command, SetEncryptionKey};
 use tonic::Status;
 
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
 use crate::controllers::reencrypt::reencrypt_next_batch;
-use crate::grpc_status::{internal, status};
-use crate::proposals::propose_idempotent;
 
 pub(crate) async fn rotate(
     ctx: &ServerContext,

@@ -6,7 +6,8 @@ use runyard_state::entity::{DataTrigger, Dataset, DatasetVersion, TriggerOwner, 
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{DatasetName, ProjectName};
 
-use crate::api::versions::{PAGE_BYTES, page};
+use crate::api::version_pages::PAGE_BYTES;
+use crate::api::version_pages::page;
 
 /// Maximum length of a message and of a location in a list, which has up to a thousand datasets.
 const LISTED_TEXT_BYTES_MAX: usize = 300;

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use runyard_proto::v1::{CompareRunsRequest, CompareRunsResponse, ComparedRun};
+use runyard_requests::grpc_status::{self, status};
+use runyard_requests::names;
 use runyard_tracking::TrackingSnapshot;
 use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
@@ -13,9 +15,7 @@ use super::curve_query::CurveQuery;
 use super::mlflow_runs;
 use super::target::CurveTarget;
 use super::task_curves::compared_tasks;
-use crate::api::names;
 use crate::context::ServerContext;
-use crate::grpc_status::{self, status};
 
 /// The number of targets that are read at once.
 const CONCURRENT_READS: usize = 4;

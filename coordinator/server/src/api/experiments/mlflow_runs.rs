@@ -7,6 +7,7 @@ use runyard_history::curves::CurveSample;
 use runyard_history::run_values::{NamedTask, RunValues, producing_attempt};
 use runyard_history::search::SearchRow;
 use runyard_proto::v1::{ComparedRun, ExperimentRun, MetricCurve, MlflowRunInfo};
+use runyard_requests::grpc_status;
 use runyard_tracking::{
     MetricPoint, ProjectTracking, TrackedRun, TrackedRunStatus, TrackingSnapshot,
 };
@@ -14,7 +15,6 @@ use runyard_transport::task::blocking;
 use tonic::Status;
 
 use super::curve_query::{CurveQuery, curve_message};
-use crate::{grpc_status, tracking};
 
 /// How long an answer about pipeline runs waits for what their tasks logged.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ pub(super) fn is_run_id(target: &str) -> bool {
 pub(super) async fn snapshot_or_note(data: &ProjectTracking) -> Result<TrackingSnapshot, String> {
     let reason = match tokio::time::timeout(LOAD_TIMEOUT, data.snapshot()).await {
         Ok(Ok(snapshot)) => return Ok(snapshot),
-        Ok(Err(error)) => tracking::status(error).message().to_owned(),
+        Ok(Err(error)) => grpc_status::tracking(error).message().to_owned(),
         Err(_) => "the blob store is slow; try again".to_owned(),
     };
     Err(format!("parameters that were logged through MLflow are left out: {reason}"))
@@ -115,7 +115,7 @@ pub(super) async fn compared_run(
     id: &str,
     query: &CurveQuery,
 ) -> Result<ComparedRun, Status> {
-    let snapshot = data.snapshot().await.map_err(tracking::status)?;
+    let snapshot = data.snapshot().await.map_err(grpc_status::tracking)?;
     let run = snapshot.active_run(id).map_err(|_| {
         Status::not_found(format!(
             "MLflow run `{id}` not found; list them with `runyard ps --mlflow`"
@@ -137,7 +137,7 @@ pub(super) async fn compared_run(
     let curves_with_points = names.iter().filter(|name| query.wants_points("", name)).count();
     let limit = query.points_per_curve(query.points_max, curves_with_points);
     for names in names.chunks(METRICS_PER_READ) {
-        let series = data.points(id, names).await.map_err(tracking::status)?;
+        let series = data.points(id, names).await.map_err(grpc_status::tracking)?;
         let query = query.clone();
         let curves = blocking(move || {
             series

@@ -7,6 +7,8 @@ use runyard_history::read_model::error::ReadModelError;
 use runyard_history::run_values::RunValues;
 use runyard_history::search::{RunSearch, SearchError, SearchRow};
 use runyard_proto::v1::{SearchRunsRequest, SearchRunsResponse};
+use runyard_requests::grpc_status::{self, status};
+use runyard_requests::names;
 use runyard_state::State;
 use runyard_support::wall_ms;
 use runyard_tracking::TrackingSnapshot;
@@ -16,11 +18,8 @@ use tonic::Status;
 
 use super::mlflow_runs;
 use super::target::last_values;
-use crate::api::names;
 use crate::api::runs::listed_run;
 use crate::context::ServerContext;
-use crate::grpc_status::{self, status};
-use crate::tracking;
 
 /// How often a search waits for the read model, which indexes a run shortly after it is archived.
 const INDEXING_WAITS_MAX: u32 = 40;
@@ -37,7 +36,7 @@ pub(super) async fn search(
     let project_tracking = ctx.tracking.project(&project);
     let mut notes = Vec::new();
     let tracking_data = if request.mlflow {
-        Some(project_tracking.snapshot().await.map_err(tracking::status)?)
+        Some(project_tracking.snapshot().await.map_err(grpc_status::tracking)?)
     } else {
         mlflow_runs::snapshot_or_note(&project_tracking).await.map_err(|note| notes.push(note)).ok()
     };

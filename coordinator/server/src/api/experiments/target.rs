@@ -8,14 +8,14 @@ use runyard_history::curves::{AttemptSelection, CurveError, CurveReader, TaskCur
 use runyard_history::run_values::producing_attempt;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_replication::StateView;
+use runyard_requests::grpc_status;
+use runyard_requests::names::{self, ResolvedTarget};
 use runyard_state::State;
 use runyard_state::entity::Task;
 use runyard_types::{AttemptKey, ProjectName, RunName, WorkerKey};
 use tonic::Status;
 
-use crate::api::names::{self, ResolvedTarget};
 use crate::context::ServerContext;
-use crate::grpc_status;
 
 /// Maximum number of runs that are loaded for the cached tasks of one target.
 const PRODUCERS_MAX: usize = 32;

@@ -7,6 +7,7 @@ use runyard_history::run_values::{NamedTask, RunValues, qualified_name, represen
 use runyard_history::search::SearchRow;
 use runyard_pipeline::Goal;
 use runyard_proto::v1::{ComparedRun, ExperimentRun, MetricCurve, Point};
+use runyard_requests::names::ResolvedTarget;
 use runyard_state::State;
 use runyard_state::entity::{Run, Task, TaskState};
 use runyard_tracking::TrackingSnapshot;
@@ -15,7 +16,6 @@ use tonic::Status;
 use super::curve_query::{CurveQuery, curve_message};
 use super::mlflow_runs;
 use super::target::{CurveTarget, attempts_of, curve_status, has_last_values, last_values};
-use crate::api::names::ResolvedTarget;
 use crate::api::runs::listed_run;
 
 /// Returns a target's parameters and curves. Every metric's key includes its task. Blocks.

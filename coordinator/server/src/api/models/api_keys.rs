@@ -2,16 +2,16 @@
 
 use runyard_leader::routes::check_gateways_support;
 use runyard_proto::v1;
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::status;
+use runyard_requests::names;
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::RateLimit;
 use runyard_state::{ApiKeyChange, ChangeApiKeys, Command};
 use runyard_types::{Digest, DurationMs, Name};
 use tonic::{Response, Status};
 
-use crate::api::names;
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
-use crate::proposals::propose_idempotent;
 
 const PERIOD_MS_MAX: u64 = 24 * 3_600_000;
 

@@ -7,13 +7,12 @@ use std::sync::Arc;
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_history::lookup::run_events;
 use runyard_proto::v1::{self, DataInput, Git, LineageRequest, LineageResponse};
+use runyard_requests::{event_view, names};
 use runyard_state::entity::{ModelVersion, ResolvedInput, ResolvedSource, Run, Task};
 use runyard_state::{Event, EventKind, EventNumber, State};
 use runyard_types::{AliasName, ModelName, ProjectName, TaskKey};
 use tonic::Status;
 
-use crate::api::names;
-use crate::api::runs::event_view;
 use crate::context::ServerContext;
 
 /// Maximum number of events per subject to fetch from the read model, for events that the state no

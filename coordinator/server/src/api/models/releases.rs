@@ -3,12 +3,11 @@
 use runyard_pipeline::ModelAt;
 use runyard_proto::v1;
 use runyard_replication::StateView;
+use runyard_requests::names;
 use runyard_state::ReleaseStatus;
 use runyard_state::entity::Release;
 use runyard_support::truncate_with_ellipsis;
 use tonic::Status;
-
-use crate::api::names;
 
 const ITEMS_MAX: u32 = 1_000;
 const DETAIL_BYTES_MAX: usize = 2_000;

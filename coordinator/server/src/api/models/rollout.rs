@@ -1,14 +1,14 @@
 //! Turns a request to promote, pause or resume a rollout into a command.
 
 use runyard_proto::v1::ControlRolloutRequest;
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::names;
+use runyard_requests::proposals::{already_applied, propose_idempotent};
 use runyard_state::entity::Role;
 use runyard_state::{Command, ControlRollout, RolloutAction};
 use tonic::Status;
 
-use crate::api::names;
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::proposals::{already_applied, propose_idempotent};
 
 const REASON_BYTES_MAX: usize = 1_000;
 

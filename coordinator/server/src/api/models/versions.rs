@@ -1,41 +1,17 @@
 //! Adds models that no run produced, and changes descriptions and tags.
 
-use runyard_pipeline::ModelRef;
 use runyard_proto::v1::{self, AddModelRequest, AddModelResponse, UpdateModelRequest};
-use runyard_state::entity::{Model, ModelVersion};
-use runyard_state::{AddModelVersion, Command, ModelNotes, State, UpdateModelVersion};
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::status;
+use runyard_requests::names;
+use runyard_requests::new_version::NewVersion;
+use runyard_requests::proposals::propose_idempotent;
+use runyard_state::{AddModelVersion, Command, ModelNotes, UpdateModelVersion};
 use runyard_types::{AliasName, ModelName, ProjectName};
 use tonic::Status;
 
 use super::view;
-use crate::api::names;
-use crate::api::versions::NewVersion;
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
-use crate::proposals::propose_idempotent;
-
-pub(crate) fn find<'a>(
-    state: &'a State,
-    project: &ProjectName,
-    name: &ModelName,
-) -> Result<&'a Model, Status> {
-    state.model(project, name).map(|model| &**model).ok_or_else(|| {
-        Status::not_found(format!("model `{name}` not found; list models with `runyard models ls`"))
-    })
-}
-
-/// Returns the version that a number or an alias selects.
-pub(crate) fn select<'a>(model: &'a Model, selector: &str) -> Result<&'a ModelVersion, Status> {
-    let name = &model.name;
-    let reference = format!("{name}@{selector}").parse::<ModelRef>();
-    let reference = reference.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    model.version_at(&reference.at).ok_or_else(|| {
-        Status::not_found(format!(
-            "model `{name}` has no version or alias `{selector}`; `runyard models get {name}` lists them"
-        ))
-    })
-}
 
 fn version_response(
     ctx: &ServerContext,
@@ -44,8 +20,8 @@ fn version_response(
     number: u64,
 ) -> Result<v1::ModelVersion, Status> {
     let view = ctx.replicated.local_view();
-    let model = find(&view.state, project, name)?;
-    Ok(view::version(&view.state, model, select(model, &number.to_string())?))
+    let model = names::find_model(&view.state, project, name)?;
+    Ok(view::version(&view.state, model, names::select_version(model, &number.to_string())?))
 }
 
 pub(super) async fn add(
@@ -83,7 +59,9 @@ pub(super) async fn add(
             task: None,
         }))
     };
-    let Some((number, existed)) = new_version.add(ctx, command).await? else {
+    let Some((number, existed)) =
+        new_version.add(&ctx.replicated, &ctx.store, Box::new(command)).await?
+    else {
         return Ok(AddModelResponse::default());
     };
 
@@ -100,7 +78,8 @@ pub(super) async fn update(
     let project = names::project(&project)?;
     let name = names::model(&name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let version = select(find(&view.state, &project, &name)?, &selector)?.number;
+    let version =
+        names::select_version(names::find_model(&view.state, &project, &name)?, &selector)?.number;
 
     let removed = remove_tags.into_iter().map(|key| (key, None));
     let tags = removed.chain(tags.into_iter().map(|(key, value)| (key, Some(value)))).collect();

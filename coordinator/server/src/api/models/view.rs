@@ -7,7 +7,8 @@ use runyard_state::entity::{GateDecision, Model, ModelVersion, Task, TaskState, 
 use runyard_state::{ReleaseStatus, State};
 use runyard_types::ProjectName;
 
-use crate::api::versions::{PAGE_BYTES, page};
+use crate::api::version_pages::PAGE_BYTES;
+use crate::api::version_pages::page;
 use crate::context::ServerContext;
 
 pub(super) fn version(state: &State, model: &Model, version: &ModelVersion) -> v1::ModelVersion {

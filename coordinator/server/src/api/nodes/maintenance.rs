@@ -1,15 +1,15 @@
 //! The RPCs that list, plan and cancel maintenance windows.
 
 use runyard_proto::v1::{self, ListMaintenanceResponse, PlanMaintenanceRequest};
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::{self, status};
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{Maintenance, NodeSelector};
 use runyard_state::{CancelMaintenance, Command, CommandReply, PlanMaintenance, State};
 use runyard_types::{DurationMs, NodeName, TimestampMs};
 use tonic::Status;
 
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status::{self, status};
-use crate::proposals::propose_idempotent;
 
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListMaintenanceResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;

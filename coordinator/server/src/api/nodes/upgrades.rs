@@ -6,6 +6,9 @@ use runyard_proto::PROGRAMS_PROJECT;
 use runyard_proto::v1::{
     AgentProgram, NodeUpgrade, NodesUpgrade, SteerUpgradeRequest, UpgradeNodesRequest,
 };
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::{self, status};
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{AgentBinary, Node};
 use runyard_state::{BeginUpgrade, Command, ControlUpgrade, State, UpgradeAction};
 use runyard_transport::task::blocking;
@@ -13,10 +16,7 @@ use runyard_types::{Digest, DurationMs, NodeName, ProjectName};
 use tonic::Status;
 
 use super::{node_name, node_not_found_error};
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status::{self, status};
-use crate::proposals::propose_idempotent;
 
 /// Default percentage of the selected nodes that are upgraded at once.
 const DEFAULT_BATCH_PERCENT: u32 = 10;
@@ -101,14 +101,14 @@ async fn check_binaries(
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
             let tree = store.tree(&project, root).map_err(|error| {
                 if error.is_transient() {
-                    return crate::grpc_status::store(error);
+                    return runyard_requests::grpc_status::store(error);
                 }
                 Status::failed_precondition(format!(
                     "the binary for {platform} is not in the store: {error}; upload it again"
                 ))
             })?;
             if tree.files.len() != 1
-                || !store.has_tree(&project, root).map_err(crate::grpc_status::store)?
+                || !store.has_tree(&project, root).map_err(runyard_requests::grpc_status::store)?
             {
                 return Err(Status::failed_precondition(format!(
                     "the binary for {platform} is incomplete in the store or is not a single file; upload \

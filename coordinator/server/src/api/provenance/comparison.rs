@@ -6,15 +6,15 @@ use runyard_blobs::{BlobStore, Tree};
 use runyard_proto::v1::{
     CompareReproductionRequest, ComparedMetric, ComparedOutput, ReproductionReport,
 };
+use runyard_requests::grpc_status::{status, task_failed};
+use runyard_requests::names;
 use runyard_state::entity::{Reproduction, ResolvedSource, Task, TaskResult, TaskState};
 use runyard_transport::task::blocking;
 use runyard_types::{Digest, Parent, ProjectName, TaskKey};
 use tonic::Status;
 
 use super::reference;
-use crate::api::names;
 use crate::context::ServerContext;
-use crate::grpc_status::{status, task_failed};
 
 const CHANGED_FILES_MAX: usize = 20;
 /// Maximum number of outputs whose trees are read to name the files that differ.

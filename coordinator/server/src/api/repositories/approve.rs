@@ -4,15 +4,15 @@
 
 use runyard_history::stage_approval::approve_command;
 use runyard_proto::v1::{ApproveRunRequest, ApproveRunResponse};
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::status;
+use runyard_requests::names;
+use runyard_requests::proposals::{already_applied, propose_idempotent};
 use runyard_state::entity::{CheckOutcome, GateDecision, Run, RunHold, TaskState};
 use runyard_state::{ApproveGateChanges, ApproveRun, Command, State};
 use tonic::Status;
 
-use crate::api::names;
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
-use crate::proposals::{already_applied, propose_idempotent};
 
 pub(super) async fn approve(
     ctx: &ServerContext,

@@ -3,20 +3,20 @@
 
 use std::time::Duration;
 
+use runyard_ci::repositories::problem::Problem;
 use runyard_git::{UrlKind, check_url};
 use runyard_proto::v1::SetRepositoryRequest;
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::auth::authorization::{AuthzContext, AuthzScope};
+use runyard_requests::grpc_status::{refused, status};
+use runyard_requests::proposals::{already_applied, propose_idempotent};
 use runyard_state::entity::{RepositoryRef, RepositorySettings, Role};
 use runyard_state::{ChangeRepository, Command, RepositoryChange, State};
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::{find, parse_key, settings};
-use crate::auth::authentication::Principal;
-use crate::auth::authorization::{AuthzContext, AuthzScope};
 use crate::context::ServerContext;
-use crate::grpc_status::{refused, status};
-use crate::proposals::{already_applied, propose_idempotent};
-use crate::repositories::problem::Problem;
 
 /// How long the git server and the forge have to answer a probe. Less than
 /// [`RESPONSE_TIMEOUT`](super::RESPONSE_TIMEOUT).

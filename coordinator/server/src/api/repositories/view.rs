@@ -1,11 +1,10 @@
 //! Converts repositories to response messages.
 
+use runyard_ci::repositories::monitor::RepositoryStatus;
 use runyard_pipeline::SecretName;
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{ForgeKind, Repository, RepositorySettings};
-
-use crate::repositories::monitor::RepositoryStatus;
 
 /// Returns a repository for a list, without its decisions.
 pub(super) fn summary(

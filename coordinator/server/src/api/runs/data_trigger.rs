@@ -2,11 +2,10 @@
 
 use runyard_pipeline::Pipeline;
 use runyard_proto::v1::SubmitRequest;
+use runyard_requests::auth::authentication::Principal;
 use runyard_state::entity::{Role, SubmittedFile, TriggerDeclaration, TriggerOwner};
 use runyard_state::{DataTriggerChange, State};
 use runyard_types::{PipelineName, ProjectName};
-
-use crate::auth::authentication::Principal;
 
 /// Returns the change that the file asks for. Only a run of the whole pipeline that may promote
 /// speaks for the pipeline.

@@ -2,15 +2,15 @@
 
 use runyard_history::stage_approval::approval_view;
 use runyard_proto::v1::{DecideStageRequest, StageApproval};
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::auth::authorization::require_project_role;
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Run;
 use runyard_state::{Command, DecideStage};
 use runyard_types::StageName;
 use tonic::Status;
 
-use crate::auth::authentication::Principal;
-use crate::auth::authorization::require_project_role;
 use crate::context::ServerContext;
-use crate::proposals::propose_idempotent;
 
 pub(super) async fn decide(
     ctx: &ServerContext,

@@ -6,6 +6,8 @@ use std::time::Duration;
 use runyard_history::event_filter::is_about;
 use runyard_history::lookup::{self, run_events};
 use runyard_proto::v1::{Event, EventsRequest};
+use runyard_requests::auth::{authentication, authorization};
+use runyard_requests::{event_view, names};
 use runyard_state::EventNumber;
 use runyard_state::entity::Grants;
 use runyard_transport::task::blocking;
@@ -14,9 +16,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::event_view;
-use crate::api::names;
-use crate::auth::{authentication, authorization};
 use crate::context::ServerContext;
 
 /// Maximum number of events read from one state view.

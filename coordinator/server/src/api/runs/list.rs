@@ -8,6 +8,7 @@ use runyard_history::run_summary;
 use runyard_leader::sweep::summarize_sweep;
 use runyard_proto::v1::{ListRunsRequest, ListRunsResponse, Run};
 use runyard_replication::StateView;
+use runyard_requests::grpc_status;
 use runyard_state::{State, entity};
 use runyard_transport::task::blocking;
 use runyard_types::{ProjectName, Uid};
@@ -15,7 +16,6 @@ use tonic::Status;
 
 use crate::api::sweeps;
 use crate::context::ServerContext;
-use crate::grpc_status;
 
 /// Maximum number of runs per page.
 const PAGE_RUNS_MAX: usize = 1_000;

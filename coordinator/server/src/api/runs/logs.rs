@@ -7,6 +7,8 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_blobs::manifest_chain::newest_first;
 use runyard_leader::sweep::{TrialStatus, TrialSummary};
 use runyard_proto::v1::{LogRecord, LogsRequest};
+use runyard_requests::grpc_status;
+use runyard_requests::names::{self, ResolvedTarget};
 use runyard_state::State;
 use runyard_state::entity::{Task, TaskState};
 use runyard_types::{AttemptKey, NodeName, ProjectName, WorkerKey};
@@ -15,9 +17,7 @@ use tonic::{Code, Status};
 
 use crate::agents::logs::agent_log::follow_agent_log;
 use crate::agents::logs::reader::{LogReadPlan, follow};
-use crate::api::names::{self, ResolvedTarget};
 use crate::context::ServerContext;
-use crate::grpc_status;
 
 /// Maximum number of logs that one request reads concurrently.
 const CONCURRENT_LOGS_MAX: usize = 64;

@@ -5,15 +5,15 @@ use std::ops::RangeInclusive;
 
 use runyard_history::curves::{AttemptSelection, TaskCurves};
 use runyard_proto::v1::{DeviceSeries, DeviceUse, MetricsRequest, MetricsResponse, Point, Series};
+use runyard_requests::grpc_status::{self, status};
+use runyard_requests::names;
 use runyard_state::entity::{Attempt, Task};
 use runyard_transport::task::blocking;
 use runyard_types::{AttemptKey, WorkerKey};
 use tonic::Status;
 
 use crate::api::experiments::target::{CurveTarget, attempts_of, curve_status, has_last_values};
-use crate::api::names;
 use crate::context::ServerContext;
-use crate::grpc_status::{self, status};
 
 /// Default limit on the points returned per series.
 const SERIES_POINTS_DEFAULT: usize = 10_000;

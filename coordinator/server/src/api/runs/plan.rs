@@ -8,6 +8,7 @@ use runyard_leader::scheduling::placement::{cluster_snapshot, without_allocation
 use runyard_leader::stage_spec;
 use runyard_pipeline::{Input, Source};
 use runyard_proto::v1::{PlanResponse, PlannedStage, SubmitRequest};
+use runyard_requests::grpc_status::{self, status};
 use runyard_scheduler::{Demand, PassOptions, schedule};
 use runyard_state::stage_uses_new_features;
 use runyard_transport::task::blocking;
@@ -16,7 +17,6 @@ use tonic::Status;
 use self::predict::predict;
 use super::submit::{self, BlobRequirement};
 use crate::context::ServerContext;
-use crate::grpc_status::{self, status};
 
 pub(super) async fn plan(
     ctx: &ServerContext,

@@ -4,6 +4,10 @@ use std::sync::Arc;
 
 use runyard_leader::reproduction::reproducing_run;
 use runyard_proto::v1::ReproduceResponse;
+use runyard_requests::admission::storage_quota;
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::{refused, task_failed, unexpected_reply};
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Ancestor;
 use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
 use runyard_transport::task::blocking;
@@ -11,11 +15,7 @@ use runyard_types::{Digest, TaskKey, Uid};
 use tonic::Status;
 
 use super::resubmit::{check_still_stored, full_submission};
-use crate::admission::storage_quota;
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status::{refused, task_failed, unexpected_reply};
-use crate::proposals::propose_idempotent;
 
 /// Starts a run that reproduces `version`, which the task `producer` produced.
 pub(crate) async fn reproduce(

@@ -5,6 +5,10 @@ use std::sync::Arc;
 use runyard_leader::content_key;
 use runyard_pipeline::Selection;
 use runyard_proto::v1::SubmitRequest;
+use runyard_requests::admission::storage_quota;
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status;
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{Run, RunState};
 use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
 use runyard_transport::task::blocking;
@@ -12,11 +16,7 @@ use runyard_types::{Digest, RunName, StageName, Uid};
 use tonic::Status;
 
 use super::submit::{self, ValidatedSubmission};
-use crate::admission::storage_quota;
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status;
-use crate::proposals::propose_idempotent;
 
 /// Resubmits an archived run and returns the new run's name. The caller must have checked that
 /// `principal` may run it.

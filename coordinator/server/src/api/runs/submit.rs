@@ -9,6 +9,11 @@ use runyard_leader::scheduling::placement::cluster_snapshot;
 use runyard_leader::{content_key, git_requirements, stage_spec};
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
+use runyard_requests::admission::storage_quota;
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::auth::authorization;
+use runyard_requests::grpc_status::{self, refused, status};
+use runyard_requests::names;
 use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
 use runyard_state::entity::{CommitAncestry, GitInfo, PinnedVersion, RunPolicy};
 use runyard_state::{Command, CommandReply, DataTriggerChange, IdempotencyKey, State, SubmitRun};
@@ -20,13 +25,9 @@ use super::data_trigger;
 use super::omitted_deploys::omitted_deploy_warnings;
 use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
-use crate::admission::storage_quota;
-use crate::api::{names, secrets};
-use crate::auth::authentication::Principal;
-use crate::auth::authorization;
+use crate::api::secrets;
 use crate::context::ServerContext;
 use crate::controllers::sweep::check_earlier_sweeps;
-use crate::grpc_status::{self, refused, status};
 
 /// Maximum absolute value of a submission's priority.
 const PRIORITY_MAX: u32 = 1_000;

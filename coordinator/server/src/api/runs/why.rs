@@ -12,16 +12,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_history::run_trigger::waiting_for;
-use runyard_leader::LeaderSoftState;
-use runyard_leader::git_requirements;
 use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::permissions::check_owner_may_submit;
 use runyard_leader::scheduling::demands::queue_including_task;
 use runyard_leader::scheduling::placement::{cluster_snapshot, devices};
 use runyard_leader::scheduling::queue_report::queue_report;
 use runyard_leader::scheduling::sharing::add_sharing;
+use runyard_leader::{LeaderSoftState, git_requirements};
 use runyard_pipeline::Source;
 use runyard_proto::v1::{Reason, WhyRequest, WhyResponse};
+use runyard_requests::names;
 use runyard_scheduler::{
     ClusterSnapshot, Demand, PassOptions, SuggestedChange, WaitReason, WorkerAllocation, explain,
 };
@@ -32,7 +32,6 @@ use tonic::Status;
 
 use self::holders::HolderTotals;
 use super::{diagnosis, exclusive};
-use crate::api::names;
 use crate::api::nodes::view;
 
 /// What an explanation depends on besides the replicated state.

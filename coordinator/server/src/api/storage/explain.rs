@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use runyard_blobs::BlobStore;
 use runyard_pipeline::{DatasetAt, DatasetRef};
 use runyard_proto::v1::{StorageExplanation, StorageKeeper, StoredItem};
+use runyard_requests::names::{self, ResolvedTarget};
 use runyard_state::{BlobLifetime, BlobOwner, BlobPart, BlobRef, RetentionRules, State};
 use runyard_support::format_utc_minute;
 use runyard_types::{AliasName, Digest, ProjectName};
@@ -13,7 +14,6 @@ use tonic::Status;
 
 use super::job::StorageJob;
 use super::walk::{roots_containing, roots_failed};
-use crate::api::names::{self, ResolvedTarget};
 use crate::context::ServerContext;
 use crate::storage_roots::{RootKeeper, RootSources, StorageRoot};
 

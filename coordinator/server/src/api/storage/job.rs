@@ -6,13 +6,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use runyard_proto::v1::StorageProgress;
+use runyard_requests::grpc_status;
 use runyard_transport::FairPermit;
 use runyard_transport::task::{self, blocking};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
-
-use crate::grpc_status;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 

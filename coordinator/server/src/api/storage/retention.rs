@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use runyard_proto::v1::{RetentionPolicy, RetentionRule, SetRetentionRequest};
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::status;
+use runyard_requests::names;
+use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::RetainedData;
 use runyard_state::{Command, SetRetention, State};
 use runyard_types::ProjectName;
 use tonic::Status;
 
-use crate::api::names;
-use crate::auth::authentication::Principal;
 use crate::context::ServerContext;
-use crate::grpc_status::status;
-use crate::proposals::propose_idempotent;
 
 pub(super) async fn get(ctx: &ServerContext, project: &str) -> Result<RetentionPolicy, Status> {
     let project = project_or_all(project)?;

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use runyard_proto::agent::EnterOutput;
 use runyard_proto::v1::{OpenRequest, WorkerInput, WorkerOutput, worker_input, worker_output};
+use runyard_requests::audit::AuditRecord;
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::auth::revocation::POLL_INTERVAL;
 use runyard_support::wall_ms;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -13,9 +16,6 @@ use tonic::{Status, Streaming};
 
 use super::target::{self, WorkerLocation};
 use crate::agents::exec_tunnel::AgentStream;
-use crate::audit::AuditRecord;
-use crate::auth::authentication::Principal;
-use crate::auth::revocation::POLL_INTERVAL;
 use crate::context::ServerContext;
 
 const CLIENT_DISCONNECTED: &str = "the client disconnected";

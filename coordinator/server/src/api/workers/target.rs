@@ -1,12 +1,11 @@
 //! Resolves a target to a running worker, and authorizes access to that worker.
 
+use runyard_requests::auth::authorization::{self, AuthzContext};
+use runyard_requests::names::{self, ResolvedTarget};
 use runyard_state::State;
 use runyard_state::entity::{Role, WorkerPhase};
 use runyard_types::{AttemptKey, NodeName, Parent, ProjectName, WorkerKey};
 use tonic::Status;
-
-use crate::api::names::{self, ResolvedTarget};
-use crate::auth::authorization::{self, AuthzContext};
 
 /// Maximum number of workers listed in the error for an ambiguous target.
 const NAMED_MAX: usize = 5;

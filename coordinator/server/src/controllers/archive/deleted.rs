@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use runyard_history::archive::rewrite::rewrite;
 use runyard_replication::ProposalError;
+use runyard_requests::grpc_status;
 use runyard_state::entity::{Archive, DeletedRuns};
 use runyard_state::{Command, RewriteArchive, State};
 use runyard_support::wall_ms;
@@ -14,7 +15,6 @@ use tonic::Status;
 
 use super::RETRY_INTERVAL;
 use crate::controllers::context::ControllerContext;
-use crate::grpc_status;
 
 /// Delay after the last deletion, to batch further ones. Each rewrite reads the archive from the
 /// start of the oldest deleted run.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use runyard_blobs::store::PackName;
+use runyard_requests::grpc_status::{self, status};
 use runyard_state::{Command, PackList, State};
 use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
@@ -10,7 +11,6 @@ use tonic::Status;
 
 use super::pause_point;
 use crate::controllers::context::ControllerContext;
-use crate::grpc_status::{self, status};
 
 /// Maximum names per command, to stay well below the size limit of a log entry.
 const NAMES_MAX: usize = 1_000;

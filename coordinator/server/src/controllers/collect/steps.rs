@@ -7,6 +7,7 @@ use std::time::Duration;
 use runyard_blobs::store::{
     CollectError, CollectReport, Collection, CollectionMode, RootShape, WalkError,
 };
+use runyard_requests::grpc_status::{self, status};
 use runyard_state::{BlobKind, RetentionRules, State};
 use runyard_support::{error_chain, wall_ms};
 use runyard_transport::task::blocking;
@@ -17,7 +18,6 @@ use tonic::{Code, Status};
 use super::grace::grace_period;
 use super::{condemned, pause_point};
 use crate::controllers::context::ControllerContext;
-use crate::grpc_status::{self, status};
 use crate::storage_roots::{self, StorageRoot};
 use crate::tracking;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{Stream, StreamExt as _};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
+use runyard_requests::admission::child_limits::limit_own_resources;
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{decode, encode};
 use tokio::io::AsyncWriteExt as _;
@@ -24,9 +24,6 @@ const CHILD_TIMEOUT: Duration = Duration::from_secs(300);
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// CPU time limit, in seconds.
 const CPU_SECONDS_MAX: u64 = 240;
-/// How far the hard CPU limit lies above the soft one. If they were equal, the kernel would send
-/// `SIGKILL` instead of `SIGXCPU`, which looks like a lack of memory.
-const CPU_SECONDS_GRACE: u64 = 10;
 /// Maximum size of the child's stderr in a reason, in bytes.
 const STDERR_BYTES_MAX: usize = 1 << 10;
 
@@ -126,23 +123,6 @@ pub fn gate_child_main() -> i32 {
         Ok(()) => 0,
         Err(_) => 74,
     }
-}
-
-/// Limits the address space and CPU time of this process, a child that parses users' data.
-pub(crate) fn limit_own_resources(memory_bytes: u64, cpu_seconds: u64) {
-    lower_limit(Resource::RLIMIT_AS, memory_bytes, 0);
-    lower_limit(Resource::RLIMIT_CPU, cpu_seconds, CPU_SECONDS_GRACE);
-    lower_limit(Resource::RLIMIT_CORE, 0, 0);
-    // If the host runs out of memory, the kernel should kill this process, not the coordinator.
-    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
-}
-
-/// Sets a soft limit, and the hard limit `grace` above it, within the inherited hard limit.
-fn lower_limit(resource: Resource, soft: u64, grace: u64) {
-    let inherited = getrlimit(resource).map_or(u64::MAX, |(_, hard)| hard);
-    let hard = inherited.min(soft + grace);
-    // Continue even if a limit cannot be set: the parent still enforces its timeout.
-    let _ = setrlimit(resource, hard.saturating_sub(grace).max(hard / 2), hard);
 }
 
 #[cfg(test)]

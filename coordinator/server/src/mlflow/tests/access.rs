@@ -1,26 +1,15 @@
 //! Tests authentication, roles, auditing and the form of errors.
 
-use std::collections::BTreeSet;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use runyard_mlflow::JSON_BYTES_MAX;
+use runyard_mlflow::policy::MLFLOW_CALLS;
+use runyard_requests::audit::{self, AuditQuery};
 
 use super::TestClient::{Admin, Stage, Token};
 use super::*;
-use crate::audit::{self, AuditQuery};
-use crate::mlflow::body::JSON_BYTES_MAX;
-use crate::mlflow_policy::MLFLOW_CALLS;
 
 const GET: &str = "/api/2.0/mlflow/experiments/get?experiment_id=0";
-
-#[test]
-fn a21_mlflow_policies_map_one_to_one_to_handlers() {
-    let handled: Vec<&str> =
-        crate::mlflow::handlers().map(|route| route.policy.rule.path).collect();
-    let rows: BTreeSet<&str> = MLFLOW_CALLS.iter().map(|policy| policy.rule.path).collect();
-    assert_eq!((handled.len(), rows.len()), (MLFLOW_CALLS.len(), MLFLOW_CALLS.len()));
-    assert_eq!(BTreeSet::from_iter(handled), rows);
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a21_each_mlflow_call_requires_its_role_in_the_project_of_the_path() {
@@ -51,7 +40,7 @@ async fn token_is_a_bearer_or_a_password_but_never_a_cookie() {
     let world = MlflowFixture::new().await;
     let token = &world.server.token;
     let basic = format!("Basic {}", STANDARD.encode(format!("any name:{token}")));
-    let cookie = format!("{}={token}", crate::auth::credentials::COOKIE_NAME);
+    let cookie = format!("{}={token}", runyard_requests::auth::credentials::COOKIE_NAME);
     for (headers, status) in [
         (&[("authorization", basic.as_str())][..], 200),
         (&[("authorization", basic.as_str()), ("sec-fetch-site", "cross-site")][..], 401),

@@ -3,14 +3,13 @@
 use runyard_proto::JsonMethod;
 use runyard_proto::v1::CreateLoginCodeRequest;
 use runyard_proto::v1::fleet_server::Fleet as _;
+use runyard_requests::rpc_policy::{RPCS, is_exempt_from_memory_limit};
 use runyard_state::entity::Role;
 use serde_json::json;
 
 use super::browser::TestBrowser;
 use super::*;
 use crate::api::fleet::FleetService;
-use crate::rpc_policy::{RPCS, is_exempt_from_memory_limit};
-use crate::web::rpc::ALLOWED;
 
 /// The methods that change something, with a role that is too low and the lowest that is enough.
 const ACTIONS: [(&str, Role, Role); 7] = [
@@ -26,11 +25,11 @@ const ACTIONS: [(&str, Role, Role); 7] = [
 #[tokio::test]
 async fn bridge_serves_only_the_listed_methods() {
     let page = fs_err::read_to_string("../../docs/reference/http-api.md").expect("the page");
-    for name in ALLOWED {
+    for rule in RPCS.iter().filter(|rule| rule.allows_browser) {
+        let name = rule.name();
         assert!(JsonMethod::find(&format!("/runyard.v1.{name}")).is_some(), "{name}");
         assert!(page.contains(&format!("`{name}`")), "the docs lack {name}");
-        let rule = RPCS.iter().find(|rule| rule.name() == *name).expect("a rule");
-        assert_eq!(rule.is_audited, ACTIONS.iter().any(|action| action.0 == *name), "{name}");
+        assert_eq!(rule.is_audited, ACTIONS.iter().any(|action| action.0 == name), "{name}");
         assert_eq!(
             is_exempt_from_memory_limit(&format!("/api/v1/rpc/{name}")),
             rule.is_exempt_from_memory_limit,
@@ -38,7 +37,7 @@ async fn bridge_serves_only_the_listed_methods() {
         );
     }
     let browser = TestBrowser::new(TestServer::new().await);
-    let others = RPCS.iter().map(|rule| rule.name()).filter(|name| !ALLOWED.contains(name));
+    let others = RPCS.iter().filter(|rule| !rule.allows_browser).map(|rule| rule.name());
     for name in others.chain(["runs/get", "Runs/Get/", "Runs/Get/..%2FDelete", "Runs/Get%3Fx"]) {
         let answer = browser.rpc(name, &browser.server.token, &json!({})).await;
         assert_eq!(answer.status, 403, "{name}: {}", answer.text);

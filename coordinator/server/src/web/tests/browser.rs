@@ -2,6 +2,7 @@
 
 use axum::Router;
 use axum::http::request::Builder;
+use runyard_requests::audit::{self, AuditQuery, AuditRecord};
 use runyard_state::entity::Role;
 use runyard_state::{Command, Grant, IssueToken, SetUser};
 use runyard_transport::token::UserToken;
@@ -10,7 +11,6 @@ use serde_json::Value;
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::audit::{self, AuditQuery, AuditRecord};
 use crate::startup::routes;
 
 pub(super) struct TestBrowser {

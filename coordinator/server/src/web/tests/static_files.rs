@@ -3,10 +3,9 @@
 use std::io::Read as _;
 
 use super::*;
-use crate::web::page::EMBEDDED;
 
 fn embedded(name: &str) -> &'static [u8] {
-    EMBEDDED.iter().find(|(own, _)| *own == name).unwrap_or_else(|| panic!("no {name}")).1
+    runyard_ui::FILES.iter().find(|(own, _)| *own == name).unwrap_or_else(|| panic!("no {name}")).1
 }
 
 /// The script is covered by the UI's lint rules and by Trusted Types.

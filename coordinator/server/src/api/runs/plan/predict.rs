@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use runyard_leader::sweep::{advance_sweep, summarize_sweep};
 use runyard_pipeline::ApproverRole;
 use runyard_proto::v1::SubmitRequest;
+use runyard_requests::grpc_status::{self, refused};
 use runyard_state::entity::{Run, TaskState};
 use runyard_state::{
     Command, CommandReply, DecideStage, EntryTimestamp, IdempotencyKey, Resolution, ResolveTasks,
@@ -21,7 +22,6 @@ use crate::api::runs::submit::ValidatedSubmission;
 use crate::context::ServerContext;
 use crate::controllers::resolve::dry_run;
 use crate::controllers::sweep::ProjectSweepStore;
-use crate::grpc_status::{self, refused};
 
 /// The predicted cache results of a submission.
 #[derive(Debug, Default)]

@@ -1,0 +1,155 @@
+//! Starts the runs of pending data triggers. It repeats a user's submission itself, and leaves a
+//! repository's trigger to that repository's poll.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_leader::run_policy::concurrency_groups;
+use runyard_proto::v1::SubmitRequest;
+use runyard_replication::ProposalError;
+use runyard_requests::admission::storage_quota;
+use runyard_requests::auth::authorization::operator_action;
+use runyard_requests::grpc_status::{self, status};
+use runyard_state::entity::{DataFiring, DataTriggerKey, Role, RunTemplate, TriggerOwner};
+use runyard_state::{Command, DataTriggerChange, IdempotencyKey, RefuseFiring, SubmitRun};
+use runyard_support::truncate_with_ellipsis;
+use runyard_transport::task::blocking;
+use runyard_types::{Digest, Uid, encode};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status};
+
+use crate::context::CiContext;
+
+/// Minimum time between two passes over the state, which changes often.
+const PASS_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// How long a firing waits after a temporary failure, such as a full quota.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const REASON_BYTES_MAX: usize = 1_000;
+
+/// Runs until `stop`.
+pub(crate) async fn run(ctx: CiContext, stop: CancellationToken) {
+    stop.run_until_cancelled(follow_state(&ctx)).await;
+}
+
+async fn follow_state(ctx: &CiContext) {
+    let mut changes = ctx.replicated.watch();
+    // When each pending firing was last handled, by number.
+    let mut handled_at: BTreeMap<u64, Instant> = BTreeMap::new();
+    loop {
+        changes.mark_unchanged();
+        let triggers = ctx.replicated.local_view().state.data_triggers.triggers.clone();
+        let previously_handled_at = std::mem::take(&mut handled_at);
+        for (key, trigger) in &triggers {
+            match (&key.1, &trigger.template, trigger.pending.front(), trigger.pending.back()) {
+                // A poll handles all firings, and tries again by itself.
+                (TriggerOwner::Repository { repository, .. }, _, _, Some(newest)) => {
+                    if !previously_handled_at.contains_key(&newest.number) {
+                        ctx.repositories.request_poll(&(key.0.clone(), repository.clone()));
+                    }
+                    handled_at.insert(newest.number, Instant::now());
+                }
+                (_, Some(template), Some(oldest), _) => {
+                    let recent_attempt = previously_handled_at
+                        .get(&oldest.number)
+                        .filter(|at| at.elapsed() < RETRY_INTERVAL);
+                    if recent_attempt.is_none() {
+                        fire(ctx, key, template, oldest, trigger.delay.as_deref()).await;
+                    }
+                    handled_at.insert(
+                        oldest.number,
+                        recent_attempt.copied().unwrap_or_else(Instant::now),
+                    );
+                }
+                _ => {}
+            }
+        }
+
+        sleep(PASS_INTERVAL_MIN).await;
+        tokio::select! {
+            // Both branches are cancel-safe.
+            changed = changes.changed() => if changed.is_err() { return },
+            () = sleep(RETRY_INTERVAL), if !handled_at.is_empty() => {}
+        }
+    }
+}
+
+/// Starts the run of one firing, or records why it has none. `delay_reason` is the reason recorded so far.
+async fn fire(
+    ctx: &CiContext,
+    key: &DataTriggerKey,
+    template: &RunTemplate,
+    firing: &DataFiring,
+    delay_reason: Option<&str>,
+) {
+    let Err(failure) = Box::pin(submit(ctx, key, template, firing)).await else { return };
+
+    let is_temporary =
+        matches!(failure.code(), Code::Unavailable | Code::ResourceExhausted | Code::Internal);
+    let reason = truncate_with_ellipsis(failure.message(), REASON_BYTES_MAX);
+    if is_temporary && delay_reason == Some(reason.as_str()) {
+        return;
+    }
+
+    let refusal =
+        RefuseFiring { trigger: key.clone(), firing: firing.number, reason, is_temporary };
+    match ctx.replicated.propose(Command::RefuseFiring(refusal)).await {
+        // A refusal means that the firing is no longer pending.
+        Ok(_) | Err(ProposalError::Refused(_)) => {}
+        Err(error) => tracing::warn!(%error, "failed to record why a data trigger started no run"),
+    }
+}
+
+/// Submits the template again, with the checks that its user's own submission would get now.
+async fn submit(
+    ctx: &CiContext,
+    (project, owner): &DataTriggerKey,
+    template: &RunTemplate,
+    firing: &DataFiring,
+) -> Result<(), Status> {
+    let _guard = ctx.store.guard();
+    let request = SubmitRequest {
+        project: project.to_string(),
+        pipeline: template.file.text.clone(),
+        file_name: template.file.name.clone(),
+        params: template.file.params.clone(),
+        code_root: template.code_root.map(|root| root.to_string()).unwrap_or_default(),
+        files: template.files.iter().map(|(path, root)| (path.clone(), root.to_string())).collect(),
+        ..Default::default()
+    };
+    let pins = ctx.replicated.local_view().state.pins_of_firing(project, firing);
+    let idempotency = IdempotencyKey {
+        principal: template.principal.clone(),
+        key: Uid(ulid::Ulid::generate()),
+        request: Digest::of(&encode(firing)),
+    };
+    let host = Arc::clone(&ctx.host);
+    let check = move || host.validate_repeated_run(&request, &pins, idempotency);
+    let validated = blocking(check).await;
+    let validated = validated.map_err(grpc_status::task_failed("validate the pipeline"))??;
+
+    let role = operator_action(&validated.pipeline).map_or(Role::Submitter, |_| Role::Operator);
+    let permission =
+        ctx.replicated.local_view().state.check_user_has_role(&template.principal, project, role);
+    permission.map_err(|missing_role| {
+        Status::permission_denied(format!(
+            "the trigger repeats {}, whose submitter {missing_role}; submit the pipeline again as a user \
+             who has that role",
+            template.run
+        ))
+    })?;
+    ctx.host.check_earlier_sweeps(&validated).await?;
+    storage_quota::check_storage_quota(&ctx.replicated, &ctx.store, project)?;
+
+    let mut command = SubmitRun {
+        git: template.git.clone(),
+        data_trigger: Some(DataTriggerChange::Fire(owner.clone())),
+        priority: template.priority,
+        ..validated
+    };
+    command.policy.firing = Some(Box::new(firing.clone()));
+    command.policy.groups = concurrency_groups(&command).map_err(Status::invalid_argument)?;
+
+    ctx.replicated.propose(Command::SubmitRun(Box::new(command))).await.map(drop).map_err(status)
+}

@@ -1,0 +1,94 @@
+//! Reads the parts of a comment that are not in the state: verdict tables and log lines. A part
+//! that cannot be read is left out, because the comment is still useful without it.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use runyard_proto::v1::{LogRecord, LogsRequest};
+use runyard_text::{Sanitiser, TailScreen};
+use runyard_transport::task::blocking;
+use tokio::sync::mpsc;
+
+use super::run_summary::{CheckReport, FailedTask, GateSummary};
+use crate::context::CiContext;
+
+/// Number of lines shown per log.
+const LOG_LINES: usize = 15;
+/// Maximum number of bytes shown per log, however long its lines are.
+const LOG_BYTES_MAX: usize = 3_000;
+/// Timeout for reading a log, which may have to come from its node.
+const LOG_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Fills in the report's verdict tables and logs. The views of `ctx` must hold its run.
+pub(super) async fn add(ctx: CiContext, mut report: CheckReport) -> CheckReport {
+    if let Some(run) = &mut report.run {
+        join_all(run.gates.iter_mut().map(|gate| add_verdict_table(&ctx, gate))).await;
+        join_all(run.failures.iter_mut().map(|task| add_log(&ctx, task))).await;
+    }
+    report
+}
+
+async fn add_verdict_table(ctx: &CiContext, gate: &mut GateSummary) {
+    let (ctx, key) = (ctx.clone(), gate.task.clone());
+    let read = blocking(move || ctx.host.verdict_table(&key));
+    gate.markdown = read.await.ok().flatten().unwrap_or_default();
+}
+
+async fn add_log(ctx: &CiContext, task: &mut FailedTask) {
+    // The error of a distributed task's first failing rank says more than the end of its log.
+    if !task.log.is_empty() {
+        task.log = last_lines(&Sanitiser::default().push(task.log.as_bytes())).to_owned();
+        return;
+    }
+
+    let Some(rank) = task.rank else { return };
+    let request = LogsRequest {
+        project: task.key.project.to_string(),
+        target: task.key.to_string(),
+        worker: Some(rank),
+        tail_lines: LOG_LINES as u64,
+        ..LogsRequest::default()
+    };
+
+    let (sink, mut records) = mpsc::channel(16);
+    let mut screen = TailScreen::new(LOG_LINES, 2 * LOG_BYTES_MAX);
+    let collect = async {
+        while let Some(record) = records.recv().await {
+            let Ok(LogRecord { data, .. }) = record else { continue };
+            screen.push(&data, &());
+        }
+    };
+    let read = futures::future::join(ctx.host.read_logs(request, sink), collect);
+    // After a timeout, the lines so far are the last ones that can be had.
+    let _ = tokio::time::timeout(LOG_TIMEOUT, read).await;
+
+    let mut sanitiser = Sanitiser::default();
+    let text: String = screen.finish().iter().map(|line| sanitiser.push(&line.bytes)).collect();
+    task.log = last_lines(&text).to_owned();
+}
+
+fn last_lines(text: &str) -> &str {
+    let text = last_bytes(text.trim_end(), LOG_BYTES_MAX);
+    text.rmatch_indices('\n').nth(LOG_LINES - 1).map_or(text, |(offset, _)| &text[offset + 1..])
+}
+
+fn last_bytes(text: &str, bytes_max: usize) -> &str {
+    (text.len().saturating_sub(bytes_max)..)
+        .find_map(|offset| text.get(offset..))
+        .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_cut_to_its_last_lines_and_bytes() {
+        let lines: String = (1..=40).map(|number| format!("line {number}\n")).collect();
+        let kept = last_lines(&lines);
+        assert!(kept.starts_with("line 26\n") && kept.ends_with("\nline 40"), "{kept}");
+        let long = "ü".repeat(LOG_BYTES_MAX) + "!";
+        assert_eq!(last_lines(&long).len(), LOG_BYTES_MAX - 1);
+        assert_eq!(last_lines(""), "");
+    }
+}

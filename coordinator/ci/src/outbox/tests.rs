@@ -1,0 +1,5 @@
+//! Tests of the outbox.
+
+mod comment;
+mod queue;
+mod status;

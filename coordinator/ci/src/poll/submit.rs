@@ -1,0 +1,211 @@
+//! Turns a commit into a run: checks it out, stores it, limits what the run may do, and submits it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_git::Commit;
+use runyard_leader::run_policy::{check_not_reserved, concurrency_groups, may_get_secret};
+use runyard_leader::triggers::NoRun;
+use runyard_proto::v1;
+use runyard_replication::ProposalError;
+use runyard_requests::admission::storage_quota;
+use runyard_state::entity::{
+    CheckOutcome, CommitAncestry, RunPolicy, RunTrigger, TriggerEvent, TriggerOwner,
+};
+use runyard_state::{Command, CommandError, DataTriggerChange, IdempotencyKey, State, SubmitRun};
+use runyard_support::truncate_with_ellipsis;
+use runyard_transport::task::blocking;
+use runyard_types::Uid;
+use tonic::Code;
+
+use super::files::ValidFile;
+use super::pass::{Failure, Poll, TEXT_BYTES_MAX, short_id};
+use super::snapshot;
+use crate::repositories::problem::Problem;
+
+/// A run that a trigger has decided to start.
+pub(super) struct RunRequest<'a> {
+    pub(super) trigger: RunTrigger,
+    pub(super) commit: &'a Commit,
+    /// The value of `git.branch`.
+    pub(super) branch: String,
+    pub(super) file: &'a Arc<ValidFile>,
+    pub(super) params: &'a BTreeMap<String, String>,
+    /// For a fork, the commit whose submodule and LFS servers may be contacted.
+    pub(super) trusted_commit: Option<&'a str>,
+}
+
+impl Poll<'_> {
+    /// Submits the run. The state refuses a second one for the same trigger.
+    pub(super) async fn submit(&mut self, request: RunRequest<'_>) -> Result<(), Failure> {
+        // Keeps the decisions in order.
+        self.flush().await?;
+
+        let trigger = &request.trigger;
+        let no_promote = match trigger.event {
+            TriggerEvent::PullRequest(_) => Some("the run is for a pull request".to_owned()),
+            _ if self.is_release(&trigger.git_ref) => None,
+            _ => Some(format!("{} is not a release ref", trigger.git_ref)),
+        };
+        if no_promote.is_none() {
+            self.check_not_older(trigger).await?;
+        }
+
+        // Keeps collection away from the commit's files until the run refers to them.
+        let _guard = self.ctx.store.guard();
+        let (mut command, warnings) = self.build(&request).await?;
+        let firing = trigger.event.firing().cloned().map(Box::new);
+        command.data_trigger = firing.is_some().then(|| {
+            DataTriggerChange::Fire(TriggerOwner::Repository {
+                repository: trigger.repository.clone(),
+                file: trigger.file.clone(),
+            })
+        });
+
+        // A branch must not choose which secrets are sent requests, or which runs it holds up.
+        if no_promote.is_some() {
+            let files = self.default_files().await?;
+            let default_pipeline = files.get(&trigger.file).and_then(|file| file.pipeline());
+            command.pipeline.notify =
+                default_pipeline.map(|pipeline| pipeline.notify.clone()).unwrap_or_default();
+            command.pipeline.concurrency =
+                default_pipeline.and_then(|pipeline| pipeline.concurrency.clone());
+        }
+
+        let trigger = Some(Box::new(RunTrigger { warnings, ..request.trigger }));
+        command.policy = RunPolicy { trigger, no_promote, firing, ..RunPolicy::default() };
+        limit_secrets(&self.ctx.replicated.local_view().state, &mut command)?;
+        command.policy.groups = concurrency_groups(&command).map_err(Failure::invalid)?;
+
+        let is_pull_request = command.policy.pull_request().is_some();
+        match self.ctx.replicated.propose(Command::SubmitRun(Box::new(command))).await {
+            Ok(_) => Ok(self.flush().await?),
+            // `if-running: skip`. It must not pass a pull request's required check.
+            Err(ProposalError::Refused(CommandError::Conflict { what: conflict })) => {
+                if is_pull_request {
+                    let reason = format!("{conflict}; push again when it has");
+                    Err(NoRun::Reported(CheckOutcome::Waiting(reason)).into())
+                } else {
+                    Err(Failure::ignored(conflict))
+                }
+            }
+            Err(
+                error @ (ProposalError::Refused(CommandError::Invalid { .. })
+                | ProposalError::TooLarge { .. }),
+            ) => Err(Failure::invalid(error.to_string())),
+            Err(error) => Err(Failure::Retry(error.into())),
+        }
+    }
+
+    /// Starts no run for an ancestor of the line's newest commit, as after a force push that rewinds
+    /// a branch. The release policy would skip its release, but only after the training.
+    async fn check_not_older(&self, trigger: &RunTrigger) -> Result<(), Failure> {
+        let newest = self.repository.releases.get(&trigger.release_line());
+        let Some((run, newer)) = newest.filter(|(_, commit)| *commit != trigger.commit) else {
+            return Ok(());
+        };
+
+        // A new leader's mirror may lack it, and the server may no longer have it.
+        let _ = self.commit(&trigger.git_ref, newer).await;
+        if self.mirror.merge_base(newer, &trigger.commit).await?.as_ref() != Some(&trigger.commit) {
+            return Ok(());
+        }
+
+        Err(Failure::ignored(format!(
+            "{run} has run the newer commit {}, and an older commit is never released after a newer \
+             one; push a revert, or use `runyard rollback`",
+            short_id(newer)
+        )))
+    }
+
+    /// Stores the commit's files and validates the submission. Also returns the files' warnings.
+    async fn build(&self, request: &RunRequest<'_>) -> Result<(SubmitRun, Vec<String>), Failure> {
+        let RunRequest { trigger, commit, .. } = request;
+        let project = self.key.0.clone();
+        storage_quota::check_storage_quota(&self.ctx.replicated, &self.ctx.store, &project)
+            .map_err(|status| Problem::transient(status.message()))?;
+
+        let _permit = self.transfers.acquire().await;
+        let checkout = self.mirror.checkout(&commit.id, request.trusted_commit).await?;
+        let git = v1::Git {
+            commit: commit.id.clone(),
+            branch: request.branch.clone(),
+            author: truncate_with_ellipsis(&commit.author, TEXT_BYTES_MAX),
+            subject: truncate_with_ellipsis(&commit.subject, TEXT_BYTES_MAX),
+            dirty: false,
+            remote: self.repository.settings.url.clone(),
+            tag: trigger.git_ref.strip_prefix("refs/tags/").unwrap_or_default().to_owned(),
+        };
+
+        let ancestry = self.mirror.ancestry(&commit.id, CommitAncestry::ANCESTORS_MAX + 1).await?;
+        let commits = ancestry
+            .into_iter()
+            .map(|ancestor| v1::LoggedCommit { id: ancestor.id, committed_ms: ancestor.time_ms });
+        let commit_log = Some(v1::CommitLog { commits: commits.collect(), shallow: false });
+
+        let idempotency = IdempotencyKey {
+            principal: self.principal(),
+            key: Uid(ulid::Ulid::generate()),
+            request: trigger.key(),
+        };
+        let ctx = self.ctx.clone();
+        let path = trigger.file.clone();
+        let file = Arc::clone(request.file);
+        let params = request.params.clone();
+        let pins = trigger.event.firing().map_or_else(BTreeMap::new, |firing| {
+            self.ctx.replicated.local_view().state.pins_of_firing(&project, firing)
+        });
+
+        let build = move || {
+            let stored = snapshot::store(&ctx.store, &project, checkout.path(), &path, &file)?;
+            let submission = v1::SubmitRequest {
+                project: project.to_string(),
+                pipeline: file.text.clone(),
+                file_name: path,
+                commit_log,
+                params,
+                code_root: stored.code_root.to_string(),
+                files: stored
+                    .files
+                    .into_iter()
+                    .map(|(name, root)| (name, root.to_string()))
+                    .collect(),
+                ..Default::default()
+            };
+            match ctx.host.validate_commit_run(&submission, &pins, idempotency, git) {
+                Ok(command) => Ok((command, stored.warnings)),
+                Err(status) if status.code() == Code::InvalidArgument => {
+                    Err(Failure::invalid(truncate_with_ellipsis(status.message(), 8 << 10)))
+                }
+                Err(status) => Err(Problem::transient(status.message()).into()),
+            }
+        };
+        blocking(build).await.map_err(Problem::transient)?
+    }
+}
+
+/// Removes the secrets that the run may not get from its stages. Their names are part of the cache
+/// key, so a result that was made without them is never restored for a release.
+///
+/// A secret that is not set fails its stage instead of the submission, so that `runyard retry` can
+/// resume the run once it is.
+fn limit_secrets(state: &State, command: &mut SubmitRun) -> Result<(), Failure> {
+    let SubmitRun { project, pipeline, policy, .. } = command;
+    let mut withheld = Vec::new();
+    for stage in &mut pipeline.stages {
+        for secret in std::mem::take(&mut stage.secrets) {
+            check_not_reserved(state, project, &secret)
+                .map_err(|reason| Failure::invalid(format!("stage {}: {reason}", stage.name)))?;
+            if may_get_secret(state, project, policy, &secret) {
+                stage.secrets.insert(secret);
+            } else {
+                withheld.push(secret);
+            }
+        }
+    }
+
+    if let Some(trigger) = &mut policy.trigger {
+        trigger.withheld_secrets.extend(withheld);
+    }
+    Ok(())
+}

@@ -1,0 +1,77 @@
+//! The leader's view of each repository: how its last poll and delivery went, and whether a poll is
+//! wanted now. A new leader starts empty and polls everything at once.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use runyard_state::entity::RepositoryRef;
+use tokio::sync::watch;
+
+use super::problem::Problem;
+
+/// The state of one repository's polls and deliveries.
+#[derive(Debug, Clone, Default)]
+pub struct RepositoryStatus {
+    /// When the last poll ended; 0 before the first.
+    pub polled_ms: u64,
+    /// What failed in the last poll.
+    pub problems: Vec<Problem>,
+    /// Why the last status or comment was not delivered.
+    pub delivery_problem: Option<Problem>,
+    /// How many polls have been requested.
+    pub requested: u64,
+    /// How many requests had been made when the last finished poll began.
+    pub served: u64,
+}
+
+/// The status of all repositories.
+#[derive(Debug, Default)]
+pub struct RepositoryMonitor {
+    statuses: Mutex<BTreeMap<RepositoryRef, Arc<watch::Sender<RepositoryStatus>>>>,
+}
+
+impl RepositoryMonitor {
+    fn lock(
+        &self,
+    ) -> MutexGuard<'_, BTreeMap<RepositoryRef, Arc<watch::Sender<RepositoryStatus>>>> {
+        self.statuses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the channel of a repository, which must exist in the state.
+    pub fn channel(&self, key: &RepositoryRef) -> Arc<watch::Sender<RepositoryStatus>> {
+        Arc::clone(self.lock().entry(key.clone()).or_default())
+    }
+
+    pub fn status(&self, key: &RepositoryRef) -> RepositoryStatus {
+        self.lock().get(key).map(|status| status.borrow().clone()).unwrap_or_default()
+    }
+
+    /// Asks for a poll now, and returns the request's number. Requests that arrive during a poll
+    /// share the next one.
+    pub fn request_poll(&self, key: &RepositoryRef) -> u64 {
+        let mut number = 0;
+        self.channel(key).send_modify(|status| {
+            status.requested += 1;
+            number = status.requested;
+        });
+        number
+    }
+
+    /// Asks for a poll and waits until it has ended, or the repository has been removed. A paused
+    /// repository is not polled, so the caller needs a timeout.
+    pub async fn poll_now(&self, key: &RepositoryRef) {
+        let mut statuses = self.channel(key).subscribe();
+        let number = self.request_poll(key);
+        // An error means that the repository was removed.
+        let _ = statuses.wait_for(|status| status.served >= number).await;
+    }
+
+    pub(crate) fn set_delivery_problem(&self, key: &RepositoryRef, problem: Option<Problem>) {
+        self.channel(key).send_modify(|status| status.delivery_problem = problem);
+    }
+
+    /// Drops the status of a removed repository.
+    pub(crate) fn forget(&self, key: &RepositoryRef) {
+        self.lock().remove(key);
+    }
+}

@@ -1,0 +1,243 @@
+//! A project's registry as MLflow clients see it: lookups by their names, and their JSON form.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_requests::grpc_status::status;
+use runyard_state::State;
+use runyard_state::entity::{Model, ModelVersion};
+use runyard_tracking::TrackingSnapshot;
+use runyard_types::{ModelName, ProjectName, escape_invisible};
+use serde_json::{Value, json};
+
+use super::details::{self, ModelDetails, VersionDetails};
+use crate::artifact_path::version_uri;
+use crate::caller::MlflowCaller;
+use crate::context::MlflowContext;
+use crate::error::MlflowError;
+use crate::request::{RequestFields, missing};
+use crate::response::key_values;
+
+/// MLflow's stages that stand for aliases. A version that has both aliases is in the first.
+pub(super) const STAGE_ALIASES: [(&str, &str); 2] =
+    [("Production", "production"), ("Staging", "staging")];
+pub(super) const ARCHIVED: &str = "Archived";
+const NO_STAGE: &str = "None";
+
+/// A consistent view of a project's models.
+pub(super) struct ModelCatalog {
+    pub(super) state: Arc<State>,
+    pub(super) tracking: TrackingSnapshot,
+    pub(super) project: ProjectName,
+}
+
+/// A model that has versions, details or both.
+pub(super) struct RegisteredModel<'a> {
+    /// Its name in Runyard.
+    pub(super) id: ModelName,
+    pub(super) details: ModelDetails,
+    stored: Option<&'a Model>,
+    tracking: &'a TrackingSnapshot,
+}
+
+/// A version with its details.
+pub(super) struct RegisteredVersion<'a> {
+    pub(super) model: &'a RegisteredModel<'a>,
+    pub(super) stored: &'a ModelVersion,
+    pub(super) details: VersionDetails,
+}
+
+/// Returns Runyard's name for a model that MLflow calls `name`: `iris-forest` for `Iris Forest`.
+pub(super) fn model_id(name: &str) -> Result<ModelName, MlflowError> {
+    let words = || name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let lowercase = name.to_ascii_lowercase();
+    let joined = || words().collect::<Vec<_>>().join("-").to_ascii_lowercase();
+    ModelName::new(&lowercase).or_else(|_| ModelName::new(&joined())).map_err(|_| {
+        MlflowError::invalid(format!(
+            "invalid model name '{}': it needs an ASCII letter or digit, and at most 63 characters",
+            escape_invisible(name, 80)
+        ))
+    })
+}
+
+/// Returns the stage that `text` names in any letter case.
+pub(super) fn parse_stage(text: &str) -> Result<&'static str, MlflowError> {
+    let stages = [NO_STAGE, "Staging", "Production", ARCHIVED];
+    stages.into_iter().find(|stage| stage.eq_ignore_ascii_case(text)).ok_or_else(|| {
+        let text = escape_invisible(text, 80);
+        let valid = stages.join(", ");
+        MlflowError::invalid(format!(
+            "Invalid Model Version stage: {text}. Value must be one of {valid}."
+        ))
+    })
+}
+
+impl ModelCatalog {
+    pub(super) async fn load(
+        ctx: &MlflowContext,
+        caller: &MlflowCaller,
+    ) -> Result<Self, MlflowError> {
+        let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+        let tracking = ctx.tracking.project(&caller.project).snapshot().await?;
+        Ok(Self { state: Arc::clone(&view.state), tracking, project: caller.project.clone() })
+    }
+
+    pub(super) fn by_id(&self, id: ModelName) -> Option<RegisteredModel<'_>> {
+        let stored = self.state.model(&self.project, &id).map(|model| &**model);
+        let first_version_ms =
+            stored.and_then(|model| model.versions.first()).map(|version| version.created_at.0);
+        let default_details =
+            |created_ms| ModelDetails { name: id.to_string(), created_ms, ..Default::default() };
+        let saved_details = details::read(&self.tracking, &details::model_document(&id));
+        let mut details = saved_details.or_else(|| first_version_ms.map(default_details))?;
+
+        let aliases = stored.into_iter().flat_map(|model| model.aliases.values());
+        let move_times_ms = aliases.filter_map(|alias| Some(alias.moves.last()?.at.0));
+        let newest_version_ms =
+            stored.and_then(|model| model.versions.last()).map(|version| version.created_at.0);
+        details.updated_ms =
+            move_times_ms.chain(newest_version_ms).fold(details.updated_ms, u64::max);
+        Some(RegisteredModel { id, details, stored, tracking: &self.tracking })
+    }
+
+    /// Finds a model by the name that it was created with, or by its name in Runyard.
+    pub(super) fn model(&self, name: &str) -> Result<RegisteredModel<'_>, MlflowError> {
+        let model = model_id(name).ok().and_then(|id| self.by_id(id));
+        model.filter(|model| model.has_name(name)).ok_or_else(|| {
+            let name = escape_invisible(name, 250);
+            MlflowError::not_found(format!("Registered Model with name={name} not found"))
+        })
+    }
+
+    /// Returns all models, ordered by their names in Runyard.
+    pub(super) fn models(&self) -> Vec<RegisteredModel<'_>> {
+        let stored = self.state.models.keys().filter(|(project, _)| *project == self.project);
+        let stored = stored.map(|(_, name)| name.clone());
+        let ids: BTreeSet<ModelName> = stored.chain(details::model_names(&self.tracking)).collect();
+        ids.into_iter().filter_map(|id| self.by_id(id)).collect()
+    }
+}
+
+impl<'a> RegisteredModel<'a> {
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        self.details.name == name || self.id.as_str() == name
+    }
+
+    fn with_details(&'a self, stored: &'a ModelVersion) -> RegisteredVersion<'a> {
+        let document = details::version_document(&self.id, stored.number);
+        let mut details: VersionDetails =
+            details::read(self.tracking, &document).unwrap_or_default();
+        if details.source.is_empty() {
+            details.source = version_uri(&self.id, stored.number);
+        }
+        RegisteredVersion { model: self, stored, details }
+    }
+
+    /// Returns the versions, newest first.
+    pub(super) fn versions(&'a self) -> impl Iterator<Item = RegisteredVersion<'a>> {
+        let stored = self.stored.into_iter().flat_map(|model| model.versions.iter().rev());
+        stored.map(|version| self.with_details(version))
+    }
+
+    pub(super) fn version(&'a self, number: u64) -> Result<RegisteredVersion<'a>, MlflowError> {
+        let stored = self.stored.and_then(|model| model.version(number));
+        stored.map(|stored| self.with_details(stored)).ok_or_else(|| {
+            let name = &self.details.name;
+            MlflowError::not_found(format!(
+                "Model Version (name={name}, version={number}) not found"
+            ))
+        })
+    }
+
+    /// Returns the version that the request's `version` names.
+    pub(super) fn requested_version(
+        &'a self,
+        fields: RequestFields<'_>,
+    ) -> Result<RegisteredVersion<'a>, MlflowError> {
+        let number = fields.integer("version")?.ok_or_else(|| missing("version"))?;
+        self.version(u64::try_from(number).unwrap_or(0))
+    }
+
+    /// Returns the aliases with their versions.
+    pub(super) fn aliases(&self) -> impl Iterator<Item = (&'a str, u64)> + use<'a> {
+        let aliases = self.stored.into_iter().flat_map(|model| &model.aliases);
+        aliases.map(|(name, alias)| (name.as_str(), alias.version))
+    }
+
+    pub(super) fn alias(&self, alias: &str) -> Option<u64> {
+        self.aliases().find(|(name, _)| *name == alias).map(|(_, number)| number)
+    }
+
+    /// Returns the newest version in each stage, newest first.
+    pub(super) fn latest_versions(&'a self) -> Vec<RegisteredVersion<'a>> {
+        let mut seen = BTreeSet::new();
+        let current = self
+            .versions()
+            .filter(|version| !version.stored.outdated || version.stage() != NO_STAGE);
+        current.filter(|version| seen.insert(version.stage())).collect()
+    }
+
+    pub(super) fn to_json(&'a self) -> Value {
+        let ModelDetails { name, description, tags, created_ms, updated_ms } = &self.details;
+        let alias =
+            |(alias, number): (&str, u64)| json!({ "alias": alias, "version": number.to_string() });
+        json!({
+            "name": name,
+            "creation_timestamp": created_ms,
+            "last_updated_timestamp": updated_ms,
+            "description": (!description.is_empty()).then_some(description),
+            "latest_versions": Vec::from_iter(self.latest_versions().iter().map(RegisteredVersion::to_json)),
+            "tags": key_values(tags),
+            "aliases": Vec::from_iter(self.aliases().map(alias)),
+        })
+    }
+}
+
+impl RegisteredVersion<'_> {
+    pub(super) fn stage(&self) -> &'static str {
+        let mut stages = STAGE_ALIASES.into_iter();
+        match stages.find(|(_, alias)| self.model.alias(alias) == Some(self.stored.number)) {
+            Some((stage, _)) => stage,
+            None if self.details.is_archived => ARCHIVED,
+            None => NO_STAGE,
+        }
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let Self { model, stored, details } = self;
+        let aliases = model.aliases().filter(|(_, number)| *number == stored.number);
+        json!({
+            "name": model.details.name,
+            "version": stored.number.to_string(),
+            "creation_timestamp": stored.created_at.0,
+            "last_updated_timestamp": stored.created_at.0,
+            "user_id": (!stored.principal.is_empty()).then_some(&stored.principal),
+            "current_stage": self.stage(),
+            "description": stored.description,
+            "source": details.source,
+            "run_id": details.run_id,
+            "run_link": details.run_link,
+            "status": "READY",
+            "tags": key_values(&stored.tags),
+            "aliases": Vec::from_iter(aliases.map(|(alias, _)| alias)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_usual_model_name_has_a_name_in_runyard() {
+        for (name, id) in [
+            ("digits", "digits"),
+            ("prod.ml_team.Fraud", "prod.ml_team.fraud"),
+            ("Iris Forest (v2)", "iris-forest-v2"),
+            ("_hidden", "hidden"),
+        ] {
+            assert_eq!(model_id(name).map(|id| id.to_string()), Ok(id.to_owned()));
+        }
+        assert!(model_id("模型").is_err() && model_id(&"x".repeat(64)).is_err());
+    }
+}

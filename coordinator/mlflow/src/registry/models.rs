@@ -1,0 +1,176 @@
+//! The calls on registered models.
+
+use axum::extract::State;
+use runyard_state::entity::Role;
+use runyard_support::wall_ms;
+use runyard_tracking::TrackingError;
+use runyard_types::escape_invisible;
+use serde_json::json;
+
+use super::catalog::{ModelCatalog, RegisteredVersion, model_id, parse_stage};
+use super::check_stage;
+use super::details::{self, ModelDetails};
+use crate::caller::MlflowCaller;
+use crate::context::MlflowContext;
+use crate::error::{MlflowError, MlflowResult};
+use crate::request::MlflowRequest;
+use crate::response::{empty_reply, reply};
+
+/// Limits the models that have no version yet. The state limits the others.
+const MODELS_MAX: usize = 2_000;
+/// The tag with which MLflow stores a prompt as a registered model.
+pub(super) const PROMPT_TAG: &str = "mlflow.prompt.is_prompt";
+
+pub(super) async fn create(
+    State(ctx): State<MlflowContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
+    check_stage(&catalog.state, &caller, Role::Submitter)?;
+    let name = fields.text("name")?;
+    let tags = fields.tags("tags")?;
+    if tags.get(PROMPT_TAG).is_some_and(|value| value == "true") {
+        return Err(MlflowError::not_served("Runyard does not serve MLflow's prompt registry"));
+    }
+
+    let id = model_id(name)?;
+    let exists_message =
+        format!("Registered Model (name={}) already exists.", escape_invisible(name, 250));
+    match catalog.by_id(id.clone()) {
+        Some(model) if model.has_name(name) => {
+            return Err(MlflowError::already_exists(exists_message));
+        }
+        Some(conflicting) => {
+            return Err(MlflowError::invalid(format!(
+                "the name would be `{id}` in Runyard, which the model '{}' has; use that \
+                 spelling, or another name",
+                escape_invisible(&conflicting.details.name, 250)
+            )));
+        }
+        None if details::model_names(&catalog.tracking).count() >= MODELS_MAX => {
+            return Err(MlflowError::exhausted(format!(
+                "the project has {MODELS_MAX} registered models; delete those without versions"
+            )));
+        }
+        None => {}
+    }
+
+    let description = fields.optional_text("description")?.unwrap_or_default().to_owned();
+    let now = wall_ms();
+    let new_details =
+        ModelDetails { name: name.to_owned(), description, tags, created_ms: now, updated_ms: now };
+    let tracking = ctx.tracking.project(&caller.project);
+    let document = details::model_document(&id);
+    details::update(&tracking, &document, |old| match old {
+        Some(_) => Err(TrackingError::AlreadyExists(exists_message)),
+        None => Ok(Some(new_details)),
+    })
+    .await?;
+
+    get(State(ctx), caller, request).await
+}
+
+pub(super) async fn get(
+    State(ctx): State<MlflowContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
+    reply(json!({ "registered_model": catalog.model(request.fields().text("name")?)?.to_json() }))
+}
+
+pub(super) async fn latest_versions(
+    State(ctx): State<MlflowContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
+    let stages = fields.texts("stages")?.into_iter().map(parse_stage);
+    let stages = stages.collect::<Result<Vec<_>, _>>()?;
+
+    let model = catalog.model(fields.text("name")?)?;
+    let mut latest = model.latest_versions();
+    latest.retain(|version| stages.is_empty() || stages.contains(&version.stage()));
+    reply(
+        json!({ "model_versions": Vec::from_iter(latest.iter().map(RegisteredVersion::to_json)) }),
+    )
+}
+
+/// Changes the details of the model that the request names.
+async fn change(
+    ctx: &MlflowContext,
+    caller: &MlflowCaller,
+    request: &MlflowRequest,
+    edit: impl FnOnce(&mut ModelDetails) + Send + 'static,
+) -> Result<(), MlflowError> {
+    let catalog = ModelCatalog::load(ctx, caller).await?;
+    check_stage(&catalog.state, caller, Role::Submitter)?;
+    let model = catalog.model(request.fields().text("name")?)?;
+
+    let document = details::model_document(&model.id);
+    let current = model.details;
+    let change = move |old: Option<ModelDetails>| {
+        let mut details = ModelDetails { updated_ms: wall_ms(), ..old.unwrap_or(current) };
+        edit(&mut details);
+        Ok(Some(details))
+    };
+    Ok(details::update(&ctx.tracking.project(&caller.project), &document, change).await?)
+}
+
+pub(super) async fn update(
+    State(ctx): State<MlflowContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let text = request.fields().optional_text("description")?.unwrap_or_default().to_owned();
+    change(&ctx, &caller, &request, |details| details.description = text).await?;
+    get(State(ctx), caller, request).await
+}
+
+pub(super) async fn set_tag(
+    State(ctx): State<MlflowContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let (key, value) = request.fields().key_value()?;
+    change(&ctx, &caller, &request, |details| drop(details.tags.insert(key, value))).await?;
+    empty_reply()
+}
+
+pub(super) async fn delete_tag(
+    State(ctx): State<MlflowContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let key = request.fields().text("key")?.to_owned();
+    change(&ctx, &caller, &request, move |details| drop(details.tags.remove(&key))).await?;
+    empty_reply()
+}
+
+/// Deletes a model that has no versions.
+pub(super) async fn delete(
+    State(ctx): State<MlflowContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
+    let model = catalog.model(request.fields().text("name")?)?;
+    if model.versions().next().is_some() {
+        return refuse_permanent_change().await;
+    }
+
+    let tracking = ctx.tracking.project(&caller.project);
+    let document = details::model_document(&model.id);
+    details::update::<ModelDetails>(&tracking, &document, |_| Ok(None)).await?;
+    empty_reply()
+}
+
+pub(super) async fn refuse_permanent_change() -> MlflowResult {
+    Err(MlflowError::invalid(
+        "Runyard never renames or deletes a model's versions, because gates, deployments and \
+         lineage refer to them; archive the version, or register it under another name",
+    ))
+}

@@ -1,6 +1,0 @@
-//! Tests of the outbox.
-
-mod comment;
-mod delivery;
-mod queue;
-mod status;

@@ -1,0 +1,4 @@
+//! The tests of CI that need a whole coordinator.
+
+mod delivery;
+mod hooks;

@@ -1,0 +1,181 @@
+//! Tests what the audit log records about requests, and that callers cannot abuse it.
+
+use std::time::Duration;
+
+use runyard_proto::agent::JoinRequest;
+use runyard_proto::v1::{
+    CreateTokenRequest, CreateTokenResponse, RevokeTokenRequest, SetUserRequest, User,
+};
+use runyard_requests::audit::{self, AuditQuery, AuditRecord};
+
+use super::*;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+impl AccessFixture {
+    /// Returns all audit records so far.
+    async fn noted(&self) -> Vec<AuditRecord> {
+        let audit = &self.stage.ctx.audit;
+        // Records are written in order, so once this marker appears all earlier ones have too.
+        let request = ulid::Ulid::generate().to_string();
+        let (call, result) = ("mark".to_owned(), "ok".to_owned());
+        let subject = request.clone();
+        audit.record(AuditRecord {
+            request: request.clone(),
+            call,
+            result,
+            subject,
+            ..AuditRecord::default()
+        });
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        loop {
+            let mut found = Vec::new();
+            let read = audit::read(audit.dir(), &AuditQuery::default(), |record| {
+                found.push(record);
+                true
+            });
+            read.expect("it is read");
+            if found.iter().any(|record| record.request == request) {
+                found.retain(|record| record.call != "mark");
+                return found;
+            }
+            assert!(tokio::time::Instant::now() < deadline, "{found:?}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Sends a unary request that must succeed, and returns its response.
+    async fn ask<T: prost::Message + Default>(
+        &self,
+        call: &str,
+        message: &impl prost::Message,
+        token: &str,
+    ) -> T {
+        let answer = self.send(call, message, Some(token), None).await;
+        let status = Status::from_header_map(answer.headers());
+        assert!(status.is_none(), "{call}: {status:?}");
+        let body = axum::body::to_bytes(answer.into_body(), 1 << 20).await.expect("a body");
+        T::decode(&body[5..]).expect("a message")
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_unauthenticated_failures_yield_one_audit_record() {
+    let world = AccessFixture::new().await;
+    for _ in 0..50 {
+        let join = JoinRequest { node: "no name\n".to_owned(), ..JoinRequest::default() };
+        let answer = world.send("/runyard.agent.v1.Enrol/Join", &join, None, None).await;
+        assert_eq!(code(&answer), Code::InvalidArgument);
+    }
+    let noted = world.noted().await;
+    assert_eq!(noted.len(), 1, "{noted:?}");
+    assert_eq!((noted[0].call.as_str(), noted[0].result.as_str()), ("Enrol/Join", "failed"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_abandoned_before_authorization_is_not_audited() {
+    let world = AccessFixture::new().await;
+    let token = world.token(None, "").await;
+    let never = tokio_stream::pending::<Result<Vec<u8>, std::io::Error>>();
+    let request = Request::post("/runyard.v1.Runs/Cancel")
+        .header("content-type", "application/grpc")
+        .header("authorization", format!("Bearer {token}"))
+        .body(Body::from_stream(never))
+        .expect("a request");
+    let call = world.router.clone().oneshot(request);
+    tokio::time::timeout(Duration::from_millis(200), call).await.expect_err("it waits");
+    assert_eq!(world.noted().await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn granted_access_is_audited_without_secrets() {
+    let world = AccessFixture::new().await;
+    let admin = world.stage.token.clone();
+    let grant = |project: &str, role: &str| SetUserRequest {
+        project: project.into(),
+        name: "bob".into(),
+        role: role.into(),
+        disabled: None,
+    };
+    let _: User = world.ask("/runyard.v1.Fleet/SetUser", &grant(OTHER, "viewer"), &admin).await;
+    // An admin of one project sees only the grants in that project.
+    let own = world.token(Some(Role::Admin), OWN).await;
+    let bob: User = world.ask("/runyard.v1.Fleet/SetUser", &grant(OWN, "operator"), &own).await;
+    let held: Vec<_> = bob.grants.iter().map(|grant| grant.project.as_str()).collect();
+    assert_eq!(held, [OWN]);
+
+    let create = CreateTokenRequest {
+        kind: "user".into(),
+        name: "bob".into(),
+        role: "viewer".into(),
+        ..CreateTokenRequest::default()
+    };
+    let made: CreateTokenResponse =
+        world.ask("/runyard.v1.Fleet/CreateToken", &create, &admin).await;
+    // A person who finds a leaked token is likely to paste all of it.
+    let revoke = RevokeTokenRequest { id: made.token.clone(), project: String::new() };
+    let _: runyard_proto::v1::RevokeTokenResponse =
+        world.ask("/runyard.v1.Fleet/RevokeToken", &revoke, &admin).await;
+    let view = world.stage.ctx.replicated.local_view();
+    assert!(view.state.tokens.get(&made.id).expect("a token").revoked);
+
+    let login = format!("{{\"token\":\"{admin}\"}}");
+    let request = Request::post("/login").header("host", HOST);
+    let request = request
+        .header("content-type", "application/json")
+        .header("origin", format!("https://{HOST}"));
+    let request = request.body(Body::from(login)).expect("a request");
+    let answer = world.router.clone().oneshot(request).await.expect("it answers");
+    assert_eq!(answer.status(), 200);
+
+    let noted = world.noted().await;
+    let of = |call: &str| {
+        let found = noted.iter().rev().find(|record| record.call == call);
+        found.unwrap_or_else(|| panic!("{call} is not in {noted:?}"))
+    };
+    assert_eq!(of("Fleet/SetUser").message, "role operator");
+    let created = &of("Fleet/CreateToken").message;
+    assert_eq!(*created, format!("kind user, role viewer; token {}", made.id));
+    assert_eq!(of("Fleet/RevokeToken").subject, format!("runyard_{}_…", made.id));
+    assert_eq!(of("/login").user, "ada");
+    let secret = made.token.rsplit_once('_').expect("a secret").1;
+    assert!(!format!("{noted:?}").contains(secret));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn http_request_without_token_is_rejected_but_not_audited() {
+    let world = AccessFixture::new().await;
+    let rule = ROUTES.iter().find(|rule| rule.path == "/api/v1/status").expect("a route");
+    assert_eq!(world.visit(rule, "", None).await, 401);
+    assert_eq!(world.noted().await, [], "the page asks before anybody has logged in");
+    let unknown = UserToken::generate().expose();
+    assert_eq!(world.visit(rule, "", Some(&unknown)).await, 401);
+    assert_eq!(world.noted().await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn submission_is_audited_with_run_name_as_subject() {
+    let world = AccessFixture::new().await;
+    let request = runyard_proto::v1::SubmitRequest {
+        idempotency_key: ulid::Ulid::generate().to_string(),
+        pipeline: "version: 1\nname: churn\nstages: { a: { run: 'true' } }\n".into(),
+        ..Default::default()
+    };
+    let admin = world.stage.token.clone();
+    let made: runyard_proto::v1::SubmitResponse =
+        world.ask("/runyard.v1.Runs/Submit", &request, &admin).await;
+    let noted = world.noted().await;
+    let subjects: Vec<&str> = noted.iter().map(|record| record.subject.as_str()).collect();
+    assert_eq!(subjects, [made.run.as_str()]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn permission_error_suggests_projects_the_user_can_access() {
+    let world = AccessFixture::new().await;
+    let token = world.token(Some(Role::Submitter), OWN).await;
+    let list = runyard_proto::v1::ListRunsRequest::default();
+    let answer = world.send("/runyard.v1.Runs/List", &list, Some(&token), None).await;
+    let refused = Status::from_header_map(answer.headers()).expect("it is refused");
+    let told = refused.message();
+    assert!(told.contains("but is submitter in vision (`--project vision`)"), "{told}");
+}

@@ -1,0 +1,68 @@
+//! Serves the first rows of a table, and the examples in which a gate's models differ.
+//!
+//! Both parse users' files, so a child process with limits on memory and time does the work. It asks
+//! the coordinator for the chunks that it needs.
+
+mod child;
+mod gate_diff;
+mod job;
+mod supervisor;
+#[cfg(test)]
+mod tests;
+
+use axum::extract::{Path, Query, State};
+use axum::http::HeaderMap;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse as _, Response};
+use runyard_proto::v1::GetGateRequest;
+use runyard_requests::names;
+use runyard_tables::TableFormat;
+use runyard_types::ProjectName;
+use tonic::Status;
+
+pub use self::child::preview_child_main;
+use runyard_requests::http_error::ApiError;
+
+use self::gate_diff::{DiffQuery, GateDiffJob};
+use self::job::{PreviewJob, TableJob};
+use crate::context::WebContext;
+use crate::files::{self, FileQuery};
+use crate::login::authenticated_request;
+
+pub(crate) async fn table(
+    State(ctx): State<WebContext>,
+    Query(query): Query<FileQuery>,
+) -> Result<Response, ApiError> {
+    if TableFormat::of_path(&query.path).is_none() {
+        let problem = "only .csv, .tsv, .jsonl, .ndjson, .parquet and .pq files are read as tables";
+        return Err(Status::invalid_argument(problem).into());
+    }
+
+    let (project, content) = files::find_file(&ctx, &query).await?;
+    let job =
+        TableJob { path: query.path, size: content.size, depth: content.depth, id: content.id };
+    run_preview(&ctx, &project, &PreviewJob::Table(job)).await
+}
+
+pub(crate) async fn gate_diff(
+    State(ctx): State<WebContext>,
+    headers: HeaderMap,
+    Path(target): Path<String>,
+    Query(query): Query<DiffQuery>,
+) -> Result<Response, ApiError> {
+    let project = names::project(&query.project)?;
+    let request =
+        authenticated_request(&headers, GetGateRequest { project: project.to_string(), target })?;
+    let gate = ctx.host.models().get_gate(request).await?.into_inner();
+    let job = PreviewJob::GateDiff(Box::new(GateDiffJob::new(&gate, &query)?));
+    run_preview(&ctx, &project, &job).await
+}
+
+async fn run_preview(
+    ctx: &WebContext,
+    project: &ProjectName,
+    job: &PreviewJob,
+) -> Result<Response, ApiError> {
+    let json = supervisor::run(&ctx.identity.executable, &ctx.store, project, job).await?;
+    Ok(([(CONTENT_TYPE, "application/json")], json).into_response())
+}

@@ -1,0 +1,172 @@
+//! The job that compares the stored results behind a gate's decision, example by example.
+
+use runyard_blobs::tree::{ChunkSource, TreeLimits, read_file, read_tree};
+use runyard_evaluation::gate::{
+    CheckSpec, DecisionRecord, Diff, DiffReport, ResultsSource, SideRecord,
+};
+use runyard_evaluation::results::{Results, ResultsOptions, ResultsPart, Table, parse_parts};
+use runyard_proto::v1::GateView;
+use runyard_requests::grpc_status;
+use runyard_types::Digest;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tonic::Status;
+
+use super::job::PreviewFailure;
+
+/// The default and the maximum number of entries in each list.
+const LIMIT_DEFAULT: usize = 10;
+const LIMIT_MAX: usize = 1_000;
+
+/// The query parameters, which are the options of `runyard gate diff`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct DiffQuery {
+    pub(super) project: String,
+    check: Option<String>,
+    anchor: bool,
+    limit: Option<usize>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct GateDiffJob {
+    task: String,
+    /// `champion` or `anchor`.
+    role: String,
+    baseline: (SideRecord, Vec<ResultsSource>),
+    candidate: (SideRecord, Vec<ResultsSource>),
+    options: ResultsOptions,
+    /// The first of these that has a score per example is compared.
+    checks: Vec<CheckSpec>,
+    limit: usize,
+}
+
+impl GateDiffJob {
+    pub(super) fn new(gate: &GateView, query: &DiffQuery) -> Result<Self, Status> {
+        let task = gate.task.clone();
+        let limit = query.limit.unwrap_or(LIMIT_DEFAULT);
+        if !(1..=LIMIT_MAX).contains(&limit) {
+            return Err(Status::invalid_argument(format!("`limit` must be 1 to {LIMIT_MAX}")));
+        }
+        if gate.record_json.is_empty() {
+            return Err(Status::not_found(format!("{task} has no decision record")));
+        }
+
+        let record = DecisionRecord::from_bytes(gate.record_json.as_bytes());
+        let record = record.map_err(|error| grpc_status::internal(&error))?;
+        let name = query.check.as_deref().filter(|name| !name.is_empty());
+        let checks = record.checks_to_diff(name).ok_or_else(|| {
+            Status::not_found(format!("{task} has no check `{}`", name.unwrap_or_default()))
+        })?;
+        let checks = checks.into_iter().cloned().collect();
+
+        let sources = record.sources.ok_or_else(|| {
+            Status::not_found(format!(
+                "an earlier version decided {task} and did not record its results; run the pipeline \
+                 again"
+            ))
+        })?;
+        let (role, baseline, failure_reason, results) = if query.anchor {
+            ("anchor", record.anchor, record.anchor_broken, sources.anchor)
+        } else {
+            ("champion", record.champion, record.champion_broken, sources.champion)
+        };
+        let baseline = baseline.ok_or_else(|| {
+            Status::not_found(match failure_reason {
+                Some(reason) => format!("the {role} could not be evaluated: {reason}"),
+                None => format!("{task} had no {role} to compare with"),
+            })
+        })?;
+
+        Ok(Self {
+            task,
+            role: role.to_owned(),
+            baseline: (baseline, results),
+            candidate: (record.candidate, sources.candidate),
+            options: sources.options,
+            checks,
+            limit,
+        })
+    }
+
+    /// Reads both models' results from `store` and compares them.
+    pub(super) fn run(
+        &self,
+        store: &impl ChunkSource<Error = PreviewFailure>,
+    ) -> Result<Value, PreviewFailure> {
+        let candidate_table = self.read(store, &self.candidate)?;
+        let baseline_table = self.read(store, &self.baseline)?;
+        let baseline = &self.baseline.0;
+        let candidate = &self.candidate.0;
+        let role = &self.role;
+
+        let checks: Vec<&CheckSpec> = self.checks.iter().collect();
+        let (check, diff) =
+            Diff::first_of(&candidate_table, &baseline_table, &checks).map_err(|problem| {
+                PreviewFailure(format!(
+                    "cannot compare {} with the {role}: {problem}",
+                    candidate.label
+                ))
+            })?;
+
+        let columns = diff.columns();
+        let slices = diff.slices(self.limit);
+        let report = DiffReport {
+            task: &self.task,
+            role,
+            labels: [&baseline.label, &candidate.label],
+            check,
+            diff,
+            columns: &columns,
+            slices: &slices,
+            limit: self.limit,
+        };
+
+        let mut json = report.to_json();
+        let sides = [(&candidate_table, candidate), (&baseline_table, baseline)];
+        if sides.iter().any(|(table, side)| table.digest().to_string() != side.results_digest) {
+            json["warning"] = "this version reads the results differently than the gate did, so \
+                               figures may differ"
+                .into();
+        }
+        Ok(json)
+    }
+
+    /// Parses a model's results as the gate did.
+    fn read(
+        &self,
+        store: &impl ChunkSource<Error = PreviewFailure>,
+        (side, sources): &(SideRecord, Vec<ResultsSource>),
+    ) -> Result<Table, PreviewFailure> {
+        let failure = |problem: String| {
+            PreviewFailure(format!("failed to read the results of {}: {problem}", side.label))
+        };
+
+        let mut trees = Vec::new();
+        for source in sources {
+            let root = Digest::parse(&source.root).map_err(|error| failure(error.to_string()))?;
+            let mut files = Vec::new();
+            for file in read_tree(store, root, TreeLimits::default())?.files {
+                let name = format!("{}{}", source.prefix, file.path);
+                files.push((name, read_file(store, &file, u64::MAX)?));
+            }
+            trees.push(files);
+        }
+
+        let files: Vec<Vec<(&str, &[u8])>> = trees
+            .iter()
+            .map(|files| files.iter().map(|(name, bytes)| (name.as_str(), &bytes[..])).collect())
+            .collect();
+        let parts = sources.iter().zip(&files);
+        let parts: Vec<_> =
+            parts.map(|(source, files)| ResultsPart { files, axes: &source.axes }).collect();
+        match parse_parts(&parts, &self.options).map_err(|error| failure(error.to_string()))? {
+            Results::Rows(table) => Ok(table),
+            _ => Err(PreviewFailure(format!(
+                "{} has no per-example rows; write one row per example, with its ID, to the stage's \
+                 `results`",
+                side.label
+            ))),
+        }
+    }
+}
