@@ -111,9 +111,13 @@ fn parse_event_number(text: &str) -> Result<EventNumber, Status> {
     })
 }
 
-/// Returns the event number after the last one that a browser received.
+/// Returns the event number after the last one that a browser received. It saturates.
 fn next_event_number(last: EventNumber) -> EventNumber {
-    last.1.checked_add(1).map_or((last.0 + 1, 0), |n| (last.0, n))
+    match last {
+        (u64::MAX, u32::MAX) => last,
+        (index, u32::MAX) => (index + 1, 0),
+        (index, n) => (index, n + 1),
+    }
 }
 
 /// Streams new events, starting now or resuming where a browser was disconnected. A bookmark's ID
@@ -162,5 +166,12 @@ mod tests {
         for bad in ["", "x", "1.x", "1.2.3", "-1.0"] {
             assert!(parse_event_number(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn largest_last_event_id_does_not_overflow() {
+        let last = parse_event_number("18446744073709551615.4294967295").expect("a number");
+        assert_eq!(next_event_number(last), last);
+        assert_eq!(next_event_number((u64::MAX, 0)), (u64::MAX, 1));
     }
 }
