@@ -38,9 +38,8 @@ impl CliConfig {
         match &paths.local {
             Some(local_dir) => {
                 let folder_config = Self::read(&local_dir.join("config.toml"))?;
-                let credentials_of_folder = folder_config.credentials.is_some();
-                Ok(Self { has_folder_credentials: credentials_of_folder, ..folder_config }
-                    .overlay_on(user_config))
+                let has_folder_credentials = folder_config.credentials.is_some();
+                Ok(Self { has_folder_credentials, ..folder_config }.overlay_on(user_config))
             }
             None => Ok(user_config),
         }
@@ -73,7 +72,7 @@ impl CliConfig {
     /// setting either in `self` hides both in `base`.
     fn overlay_on(self, base: Self) -> Self {
         let selects_cluster = self.context.is_some() || self.credentials.is_some();
-        let (context, credentials, credentials_of_folder) = if selects_cluster {
+        let (context, credentials, has_folder_credentials) = if selects_cluster {
             (self.context, self.credentials, self.has_folder_credentials)
         } else {
             (base.context, base.credentials, base.has_folder_credentials)
@@ -82,7 +81,7 @@ impl CliConfig {
         Self {
             context,
             credentials,
-            has_folder_credentials: credentials_of_folder,
+            has_folder_credentials,
             project: self.project.or(base.project),
             color: self.color.or(base.color),
             progress: self.progress.or(base.progress),

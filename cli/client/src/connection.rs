@@ -51,11 +51,11 @@ impl ConnectionConfig {
         global: &GlobalArgs,
         config: &CliConfig,
         paths: &CliPaths,
-        var: impl Fn(&str) -> Option<String>,
+        env_var: impl Fn(&str) -> Option<String>,
     ) -> Result<Self> {
-        let stored = load_stored_credentials(global, config, paths, &var)?;
-        let address = global.address.clone().or_else(|| var("RUNYARD_ADDRESS"));
-        let ca = match global.ca.clone().or_else(|| var("RUNYARD_CA").map(Into::into)) {
+        let stored = load_stored_credentials(global, config, paths, &env_var)?;
+        let address = global.address.clone().or_else(|| env_var("RUNYARD_ADDRESS"));
+        let ca = match global.ca.clone().or_else(|| env_var("RUNYARD_CA").map(Into::into)) {
             Some(path) => Some(read_ca(&path)?),
             None => None,
         };
@@ -97,10 +97,10 @@ impl ConnectionConfig {
         };
 
         if is_chosen_by_folder {
-            connection.reject_foreign_token(global, &var)?;
+            connection.reject_foreign_token(global, &env_var)?;
         } else if let Some(path) = &global.token_file {
             connection.token = Some(read_token(&files::read_secret(path)?)?);
-        } else if let Some(token) = var("RUNYARD_TOKEN") {
+        } else if let Some(token) = env_var("RUNYARD_TOKEN") {
             connection.token = Some(read_token(&token)?);
         }
         Ok(connection)
@@ -111,9 +111,9 @@ impl ConnectionConfig {
     fn reject_foreign_token(
         &self,
         global: &GlobalArgs,
-        var: &impl Fn(&str) -> Option<String>,
+        env_var: &impl Fn(&str) -> Option<String>,
     ) -> Result<()> {
-        let token_source = match (&global.token_file, var("RUNYARD_TOKEN")) {
+        let token_source = match (&global.token_file, env_var("RUNYARD_TOKEN")) {
             (Some(_), _) => "--token-file",
             // If the credentials file has a token, `RUNYARD_TOKEN` is ignored, so `runyard dev`
             // works in a shell that exports another cluster's token.
@@ -194,10 +194,10 @@ fn load_stored_credentials(
     global: &GlobalArgs,
     config: &CliConfig,
     paths: &CliPaths,
-    var: &impl Fn(&str) -> Option<String>,
+    env_var: &impl Fn(&str) -> Option<String>,
 ) -> Result<Option<StoredCredentials>> {
     let contexts = ContextStore::at(&paths.config);
-    let requested_context = global.context.clone().or_else(|| var("RUNYARD_CONTEXT"));
+    let requested_context = global.context.clone().or_else(|| env_var("RUNYARD_CONTEXT"));
     let name = match (requested_context, &config.credentials) {
         (Some(name), _) => name,
         (None, Some(file)) => {

@@ -140,10 +140,11 @@ impl CommandContext {
             return Ok(client);
         }
 
+        // `--stale=now`: read from any coordinator, and report how old its state may be.
         let client = client.accepting_stale();
         let status = once(client.fleet().status(v1::StatusRequest {})).await?;
         if status.age_ms > 0 {
-            self.printer.set_staleness("", status.age_ms);
+            self.printer.set_staleness(/* reason_prefix */ "", status.age_ms);
         }
         Ok(client)
     }
@@ -178,7 +179,7 @@ fn parse_choice<T: clap::ValueEnum + Default>(
         (None, None) => return Ok(T::default()),
     };
 
-    T::from_str(&text, true).map_err(|_| {
+    T::from_str(&text, /* ignore_case */ true).map_err(|_| {
         let values: Vec<String> = T::value_variants()
             .iter()
             .filter_map(|value| Some(value.to_possible_value()?.get_name().to_owned()))

@@ -9,6 +9,7 @@ pub enum Tone {
     Bad,
     Active,
     Waiting,
+    /// Kept out of use on purpose, such as a cordoned node or a paused repository.
     Held,
     Muted,
 }

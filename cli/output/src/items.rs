@@ -65,8 +65,8 @@ impl StreamingList {
         }
     }
 
-    /// Returns the start of the JSON document. A streamed list is not read at a single index, so
-    /// `index` is 0.
+    /// Returns the start of the JSON document. A streamed list is not read at a single Raft log
+    /// index, so `index` is 0.
     fn json_header(&self) -> String {
         let age = match self.age_ms {
             0 => String::new(),

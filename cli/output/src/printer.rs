@@ -75,14 +75,14 @@ impl Printer {
         }
     }
 
-    /// Marks later output as up to `age_ms` old, for the reason `reason`. Structured documents get an
-    /// `age_ms` field.
+    /// Marks later output as up to `age_ms` old. `reason_prefix` starts the warning about it.
+    /// Structured documents get an `age_ms` field.
     ///
     /// The warning is deferred until the first output, because there may be none.
-    pub fn set_staleness(&self, reason: &str, age_ms: u64) {
+    pub fn set_staleness(&self, reason_prefix: &str, age_ms: u64) {
         self.age_ms.store(age_ms, Ordering::Relaxed);
         let seconds = age_ms.div_ceil(1_000);
-        let note = format!("{reason}this output may be up to {seconds} s old");
+        let note = format!("{reason_prefix}this output may be up to {seconds} s old");
         *self.staleness_note.lock().unwrap_or_else(PoisonError::into_inner) = Some(note);
     }
 

@@ -136,7 +136,7 @@ impl ByteProgress {
 pub struct StageProgressBars {
     progress: Progress,
     bars: Vec<ProgressBar>,
-    /// The summary last shown for each stage, or the milestone of a sweep.
+    /// The summary last shown for each stage, or for a sweep its coarser `milestone_key`.
     last_summaries: BTreeMap<String, String>,
     /// The run's latest state, retained so that elapsed times can be redrawn.
     run: v1::Run,
@@ -146,7 +146,7 @@ pub struct StageProgressBars {
     wait_reason: Option<(String, String)>,
     /// What the whole run was last shown to be waiting for.
     run_waiting_for: String,
-    /// The stages and task warnings that have been shown.
+    /// The warnings and approval notes that have been shown, as pairs of stage name and text.
     shown_warnings: BTreeSet<(String, String)>,
     /// The sweeps whose first failed trial has been shown.
     failed_sweeps: BTreeSet<String>,

@@ -58,7 +58,7 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
     if has_ended && ended > 0 && started > 0 {
         summary.push_str(&format!(" in {}", duration(ended, started, ended)));
     } else if now_ms > 0 && started > 0 {
-        summary.push_str(&format!(" {}", duration(now_ms, started, 0)));
+        summary.push_str(&format!(" {}", duration(now_ms, started, /* end_ms */ 0)));
     }
 
     let reason = reason(stage);
@@ -131,7 +131,7 @@ pub fn final_stage_summary(run: &v1::Run, width: Option<u16>) -> String {
         stage.tasks.iter_mut().for_each(|task| keep_first_line(&mut task.reason));
 
         let name = plain(&stage.name);
-        let summary = summarize_stage(&stage, 0);
+        let summary = summarize_stage(&stage, /* now_ms */ 0);
         let line = format!("{} {name}: {}", glyph(&stage.state), summary.trim_end_matches(':'));
         out.push_str(&wrap_with_indent(&line, width));
         out.push_str(&checks);

@@ -1,4 +1,6 @@
 //! Formats short summaries of sweeps. The results may contain untrusted text.
+//!
+//! A sweep confirms its best trial by running it again with fresh seeds.
 
 use std::collections::BTreeMap;
 

@@ -234,7 +234,10 @@ impl Table {
             .zip(longest)
             .map(|(heading, (full, brief))| (heading.max(*full), heading.max(*brief)))
             .collect();
-        let saving = |index: &usize| widths[*index].0.saturating_sub(widths[*index].1);
+        let saving = |index: &usize| {
+            let (full, brief) = widths[*index];
+            full.saturating_sub(brief)
+        };
         let mut table_width: usize =
             widths.iter().map(|(full, _)| usize::from(*full) + usize::from(GAP)).sum();
 

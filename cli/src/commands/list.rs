@@ -8,7 +8,7 @@ use runyard_errors::Result;
 use runyard_output::{Printable, RenderOptions, Table, json_of};
 use serde_json::{Value, json};
 
-/// A list with the index it was read at.
+/// A list with the Raft log index that it was read at, or 0 if the response had none.
 #[derive(Debug)]
 pub(crate) struct IndexedList<T> {
     pub(crate) index: u64,

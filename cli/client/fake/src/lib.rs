@@ -26,6 +26,7 @@ pub struct FakeScript {
     pub submissions: Vec<SubmitRequest>,
     /// Errors to return from the next `Submit` requests, before one succeeds.
     pub submit_failures: VecDeque<Status>,
+    /// The `authorization` headers received with submissions.
     pub authorization: Vec<String>,
     /// Idempotency keys received with submissions.
     pub keys: Vec<String>,

@@ -40,7 +40,7 @@ pub(super) async fn dial_with_retry(
             Err(error) => tracing::info!(%error, "no coordinator responded; retrying"),
         }
 
-        retry_pause(retries, None).await;
+        retry_pause(retries, /* last_error */ None).await;
         retries += 1;
     }
 }

@@ -45,6 +45,7 @@ fn input_request(part: worker_input::Part) -> OpenRequest {
 
 impl Client {
     /// Opens a stream into the running worker of `target`. `rank` selects a member of its gang.
+    /// `action` is the command to run or the port to connect to.
     ///
     /// The request is retried only if it was not executed, because the command may not be
     /// idempotent.
@@ -52,13 +53,13 @@ impl Client {
         &self,
         target: &str,
         rank: Option<u32>,
-        errand: What,
+        action: What,
     ) -> Result<ExecStream> {
         let open_request = OpenRequest {
             project: self.project.clone(),
             target: target.to_owned(),
             rank,
-            errand: Some(Errand { what: Some(errand) }),
+            errand: Some(Errand { what: Some(action) }),
             input: None,
         };
 
@@ -71,6 +72,7 @@ impl Client {
         })
         .await?;
 
+        // The first response confirms that the stream has reached a worker, and names it.
         match responses.message().await?.and_then(|message| message.part) {
             Some(worker_output::Part::Entered(entered)) => {
                 Ok(ExecStream { worker: entered.worker, requests, responses })
@@ -137,7 +139,8 @@ impl ExecStream {
 
         let send_input = async {
             let data = |bytes| input_request(worker_input::Part::Data(bytes));
-            flow_control::send(input, &window, &requests, data, pending()).await;
+            let never_stop = pending();
+            flow_control::send(input, &window, &requests, data, never_stop).await;
             let _ = requests.send(input_request(worker_input::Part::End(true))).await;
             pending::<()>().await;
         };

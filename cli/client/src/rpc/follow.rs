@@ -100,6 +100,7 @@ impl Client {
         let mut logs = self.logs(v1::LogsRequest {
             target: run.to_owned(),
             follow: true,
+            // Interleave the logs of all workers as they arrive.
             together: true,
             without_trials: true,
             ..Default::default()
@@ -120,7 +121,7 @@ impl Client {
         })
     }
 
-    /// Streams the events about a subject, starting at an index.
+    /// Streams the events about a subject, starting at a Raft log index.
     pub async fn events(&self, request: v1::EventsRequest) -> Result<Streaming<v1::Event>> {
         self.read(|client| {
             let mut runs = client.runs();
@@ -203,7 +204,8 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
         }
 
         let Some(stream) = &mut events else {
-            let (index, _) = client.list_runs(true, 1).await?;
+            // Only the list's Raft index is needed: the subscription starts after it.
+            let (index, _) = client.list_runs(/* include_finished */ true, /* limit */ 1).await?;
             let request = v1::EventsRequest {
                 from_index: index + 1,
                 follow: true,
@@ -221,7 +223,7 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
         )
         .await
         {
-            Err(_) => {}
+            Err(_timed_out) => {}
             Ok(true) => {
                 stream_failures = 0;
                 tokio::time::sleep(DEBOUNCE_DELAY).await;
@@ -230,7 +232,7 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
             // were compacted. Resubscribe at the current index.
             Ok(false) => {
                 events = None;
-                retry_pause(stream_failures, None).await;
+                retry_pause(stream_failures, /* last_error */ None).await;
                 stream_failures += 1;
             }
         }

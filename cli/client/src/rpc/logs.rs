@@ -95,6 +95,7 @@ fn unseen_part(
     end_offsets: &mut BTreeMap<String, u64>,
     mut record: v1::LogRecord,
 ) -> Option<v1::LogRecord> {
+    // `cut_bytes` were dropped from the log, but offsets still count them.
     let end = record.offset + record.data.len() as u64 + record.cut_bytes;
     match end_offsets.get(&record.worker) {
         Some(&returned_until) if end <= returned_until && !record.end => return None,

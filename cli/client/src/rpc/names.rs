@@ -56,7 +56,7 @@ pub fn is_run_name(text: &str) -> bool {
     text.parse::<RunName>().is_ok()
 }
 
-/// Minimum length of a uid prefix.
+/// Minimum length of a prefix of a run's unique ID (`uid`).
 const PREFIX_MIN: usize = 4;
 
 impl Client {
@@ -81,7 +81,7 @@ impl Client {
         }
 
         if head == "@last" {
-            let (_, runs) = self.list_runs(true, 1).await?;
+            let (_, runs) = self.list_runs(/* include_finished */ true, /* limit */ 1).await?;
             let last = runs.into_iter().max_by_key(|run| run.created_ms);
             return last.map(|run| run.name).ok_or_else(|| {
                 CliError::not_found("no runs yet").help("start one with `runyard run`")
@@ -94,7 +94,8 @@ impl Client {
                 .help("run names look like digits-42; list them with `runyard ps -a`"));
         }
 
-        let (_, runs) = self.list_runs(true, 0).await?;
+        let (include_finished, no_limit) = (true, 0);
+        let (_, runs) = self.list_runs(include_finished, no_limit).await?;
         let matching_runs: Vec<&v1::Run> =
             runs.iter().filter(|run| run.uid.starts_with(&prefix)).collect();
         match matching_runs.as_slice() {
@@ -131,7 +132,7 @@ fn split_label(rest: &str) -> Option<(&str, &str, &str)> {
     label.contains('=').then_some((stage, label, tail))
 }
 
-/// Returns the index of the task with `label`. The axes may be in any order.
+/// Returns the index of the task with `label`. The matrix axes may be in any order.
 fn task_index(run: &v1::Run, stage_name: &str, label: &str) -> Result<u32> {
     let sort_axes = |text: &str| {
         let mut axes: Vec<&str> = text.split(',').map(str::trim).collect();

@@ -46,8 +46,8 @@ impl Client {
         .await
     }
 
-    /// Lists up to `limit` runs (0 for all), newest first, and returns them with the index they
-    /// were read at.
+    /// Lists up to `limit` runs (0 for all), newest first, and returns them with the Raft log index
+    /// they were read at.
     pub async fn list_runs(
         &self,
         include_finished: bool,

@@ -185,6 +185,7 @@ impl Client {
         Ok(files)
     }
 
+    /// Creates an uploader and its progress bar. `kind`, `folder` and `input_name` select its stat cache.
     pub(super) fn uploader(
         &self,
         progress_label: &'static str,

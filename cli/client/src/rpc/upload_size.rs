@@ -40,7 +40,8 @@ impl Client {
         progress: &Progress,
     ) -> Result<MeasuredTree> {
         let folder = canonical_folder(folder)?;
-        let (bar, uploader) = self.uploader("reading", "code", &folder, "code", paths, progress)?;
+        let (label, kind, input_name) = ("reading", "code", "code");
+        let (bar, uploader) = self.uploader(label, kind, &folder, input_name, paths, progress)?;
         let measured = uploader.measure_code(&folder).await;
         bar.finish();
         measured.map_err(|error| {
@@ -48,7 +49,7 @@ impl Client {
         })
     }
 
-    /// Measures the `file:` input that `send_input` would upload.
+    /// Measures the `file:` input that `upload_input` would upload.
     pub async fn measure_input(
         &self,
         folder: &Path,

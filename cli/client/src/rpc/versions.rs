@@ -13,13 +13,14 @@ use super::Client;
 use super::upload::{bar_updater, parse_root, stat_cache_file, transfer_error};
 use crate::paths::CliPaths;
 
-/// The kind of the stat caches that uploads and downloads of a directory share.
+/// Part of the key of a data directory's stat cache, which lets its uploads and downloads skip
+/// unchanged files.
 const STAT_CACHE_KIND: &str = "data";
 
 impl CliPaths {
     /// Returns the stat cache for the data at a canonical path.
     pub fn data_stat_cache(&self, path: &Path) -> PathBuf {
-        stat_cache_file(self, STAT_CACHE_KIND, path, "")
+        stat_cache_file(self, STAT_CACHE_KIND, path, /* input_name */ "")
     }
 }
 
@@ -105,7 +106,8 @@ impl Client {
                     .map(|chunk| u64::from(chunk.len))
                     .sum::<u64>();
             }
-            Ok(bytes + downloader.fetch_files(&pending.unstaged, Vec::new(), &staging).await?.bytes)
+            let no_dirs = Vec::new();
+            Ok(bytes + downloader.fetch_files(&pending.unstaged, no_dirs, &staging).await?.bytes)
         })
         .await
     }

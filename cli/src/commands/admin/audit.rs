@@ -93,6 +93,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         subject: args.about,
         result: result.to_owned(),
         limit: limit(args.limit, env.printer.is_structured_format()),
+        // Include the entries of all coordinators.
         group: true,
     };
 
@@ -105,24 +106,26 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     // Stream structured output entry by entry, since there may be gigabytes. A table needs all its
     // rows before it can be rendered.
-    let mut items = env.printer.streaming_list();
+    let mut structured_list = env.printer.streaming_list();
     let mut rows = Vec::new();
     while let Some(entry) = stream.message().await? {
+        // Such an entry stands in for a coordinator whose log could not be read.
         if entry.missing {
             env.printer.warn(&format!(
                 "audit log entries from coordinator {} are missing: {}",
                 entry.peer,
                 plain(&entry.message)
             ));
-        } else if items.is_structured() {
-            env.printer.write_stdout(items.item(&json_of("AuditEntry", &entry)?)?.as_bytes())?;
+        } else if structured_list.is_structured() {
+            env.printer
+                .write_stdout(structured_list.item(&json_of("AuditEntry", &entry)?)?.as_bytes())?;
         } else {
             rows.push(entry);
         }
     }
 
-    if items.is_structured() {
-        env.printer.write_stdout(items.end().as_bytes())?;
+    if structured_list.is_structured() {
+        env.printer.write_stdout(structured_list.end().as_bytes())?;
     } else {
         env.printer.show(&IndexedList { index: 0, items: rows })?;
     }

@@ -104,7 +104,7 @@ async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
     // Renew one coordinator at a time, so that after a failure the rest keep their current
     // certificates.
     for peer in &coordinators {
-        request_renewal(&client, String::new(), peer.clone()).await?;
+        request_renewal(&client, /* name */ String::new(), peer.clone()).await?;
     }
 
     if all {
@@ -124,7 +124,8 @@ async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
     // Send the request to every node before waiting for any of them.
     let mut pending = Vec::new();
     for name in &nodes {
-        pending.push((name, request_renewal(&client, name.clone(), String::new()).await?));
+        pending
+            .push((name, request_renewal(&client, name.clone(), /* peer */ String::new()).await?));
     }
     let deadline = Instant::now() + RENEWAL_TIMEOUT;
     for (name, old_expiry_ms) in pending {
@@ -147,6 +148,7 @@ async fn reachable_coordinators(env: &CommandContext, client: &Client) -> Result
     let mut peers = status.await?.peers;
     peers.retain(|peer| peer.role != "removed");
 
+    // `silent_ms` is set only while a coordinator is out of contact.
     let (unavailable, available): (Vec<_>, Vec<_>) =
         peers.into_iter().partition(|peer| peer.silent_ms.is_some() || peer.role == "halted");
     for peer in unavailable {
@@ -155,8 +157,8 @@ async fn reachable_coordinators(env: &CommandContext, client: &Client) -> Result
     Ok(available.into_iter().map(|peer| peer.id).collect())
 }
 
-/// Asks a node or a coordinator to renew its certificate. For a node, returns the expiry time (ms)
-/// of the certificate it had before.
+/// Asks the node `name` or the coordinator `peer` to renew its certificate; the other is empty. For a
+/// node, returns the expiry time (ms) of the certificate it had before.
 async fn request_renewal(client: &Client, name: String, peer: String) -> Result<u64> {
     let response = retry(|| {
         let request = v1::RotateCertificateRequest { name: name.clone(), peer: peer.clone() };
@@ -194,6 +196,7 @@ async fn wait_for_cert_renewal(
 }
 
 struct CertificateList {
+    /// Raft log index of the state that was read.
     index: u64,
     items: Vec<v1::Certificate>,
 }

@@ -487,6 +487,7 @@ fn eligibility_reason_and_taints(node: &v1::Node) -> String {
 /// Returns the warnings that need an operator's attention but do not stop scheduling. GPUs are only
 /// listed by index; `nodes get` shows the details.
 fn node_warnings(node: &v1::Node) -> Option<String> {
+    // `sign` is a hardware symptom on a device that is still schedulable.
     let flagged = node.devices.iter().filter(|device| !device.sign.is_empty());
     let indexes: Vec<String> = flagged.map(|device| device.index.to_string()).collect();
     let devices = (!indexes.is_empty()).then(|| format!("see GPU {}", indexes.join(", ")));

@@ -46,6 +46,7 @@ enum QuotaCommand {
     },
 }
 
+/// The value of a limit flag. `None` stands for `none`, which removes the limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct QuotaLimit<T = u32>(Option<T>);
 

@@ -38,8 +38,9 @@ enum StorageCommand {
 
 /// Runs a `runyard storage` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    // A project that is only configured must not hide the rest of the store.
-    let project_filter = env.settings().0.project.clone().unwrap_or_default();
+    // Only `--project` filters: a configured default project must not hide the rest of the store.
+    let (flags, ..) = env.settings();
+    let project_filter = flags.project.clone().unwrap_or_default();
     match args.verb {
         StorageCommand::Du => usage::run(project_filter, env).await,
         StorageCommand::Why { target } => explain::run(target, env).await,

@@ -74,7 +74,8 @@ impl RoleArg {
 /// Returns the value of `--project`, or an empty string. A project set by a directory's settings or
 /// the environment is ignored, so that it never determines where a role is granted.
 pub(super) fn explicit_project_flag(env: &CommandContext) -> String {
-    env.settings().0.project.clone().unwrap_or_default()
+    let (flags, ..) = env.settings();
+    flags.project.clone().unwrap_or_default()
 }
 
 /// Formats role grants, as in `admin in all projects, viewer in vision`.
@@ -157,7 +158,7 @@ impl ListItem for v1::User {
         let mut table = Table::new(columns, "No users.");
         for user in items {
             let roles = match format_grants(&user.grants) {
-                none if none.is_empty() => "none".to_owned(),
+                roles if roles.is_empty() => "none".to_owned(),
                 roles => roles,
             };
             table.row([

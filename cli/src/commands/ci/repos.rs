@@ -19,7 +19,7 @@ use self::settings::SettingsArgs;
 use self::view::{RepositoryView, webhook_url};
 use crate::commands::list::IndexedList;
 
-/// Number of decisions that are shown by default.
+/// Number of trigger decisions (why a commit did or did not start a run) shown by default.
 const DECISIONS_SHOWN: usize = 20;
 /// How long `add` and `poll` wait for a poll that outlasts their request, such as a large first fetch.
 const POLL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -100,8 +100,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.show(&RepositoryView { repository: &repository, limit })
         }
         ReposCommand::Poll { name } => return poll(env, &name).await,
-        ReposCommand::Pause { name } => pause(env, &name, true).await,
-        ReposCommand::Resume { name } => pause(env, &name, false).await,
+        ReposCommand::Pause { name } => set_paused(env, &name, true).await,
+        ReposCommand::Resume { name } => set_paused(env, &name, false).await,
         ReposCommand::Rm { name } => remove(env, &name).await,
     };
 
@@ -121,8 +121,9 @@ async fn add(
     let url = settings::resolve_url(url)?;
     let name = name.map_or_else(|| settings::default_name(&url), Ok)?;
     let address = env.connection()?.addresses.into_iter().next();
-    let link = address.map(|address| format!("https://{address}")).unwrap_or_default();
-    let settings = flags.apply(None, v1::RepositorySettings { url, link, ..Default::default() });
+    let web_ui_url = address.map(|address| format!("https://{address}")).unwrap_or_default();
+    let defaults = v1::RepositorySettings { url, link: web_ui_url, ..Default::default() };
+    let settings = flags.apply(/* url */ None, defaults);
 
     let client = env.client().await?;
     let added = client.write(|client| {
@@ -280,7 +281,7 @@ async fn wait_for_poll(
     Ok(repository)
 }
 
-async fn pause(env: &CommandContext, name: &str, paused: bool) -> Result<()> {
+async fn set_paused(env: &CommandContext, name: &str, paused: bool) -> Result<()> {
     let client = env.client().await?;
     let changed = client.write(|client| {
         let (mut repositories, project) = (client.repositories(), client.project);

@@ -38,6 +38,7 @@ impl StageDecision {
         env.printer.show_if_structured(&json_of("StageApproval", &approval)?)?;
         env.printer.note(&plain(&format!("{} {}/{stage}", approval.state, target.run)));
         if approve {
+            // Objections are the release policy's reasons for requiring this approval.
             for objection in &approval.objections {
                 env.printer.note(&format!("overruled: {}", plain(objection)));
             }

@@ -74,7 +74,7 @@ impl ListItem for v1::DataTrigger {
                 repository => format!("{} of {repository}", trigger.file),
             };
 
-            // The trigger is named on the row of its newest change.
+            // A firing is one change of the watched data. Only the newest one's row names the trigger.
             let mut heading = [trigger.pipeline.clone(), trigger.watched.join(" "), target];
             let placeholder = trigger.firings.is_empty().then(v1::DataFiring::default);
             for firing in trigger.firings.iter().rev().chain(&placeholder) {

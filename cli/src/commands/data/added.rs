@@ -13,7 +13,7 @@ pub(crate) struct AddedVersion<'v> {
     pub(crate) existed: bool,
     pub(crate) files: u64,
     pub(crate) bytes: u64,
-    /// The location of an in-place version; otherwise empty.
+    /// Where the data stays if only its manifest is stored (`--in-place`); otherwise empty.
     pub(crate) in_place: &'v str,
     pub(crate) upload: &'v PublishedTree,
 }

@@ -107,11 +107,13 @@ fn parse(text: &str) -> Result<DatasetRef> {
     text.parse::<DatasetRef>().map_err(|error| CliError::usage(error.to_string()))
 }
 
+/// Fetches a dataset with the version that `selector` names or, if it is empty, with a page of the
+/// versions below `before_version`. A `before_version` of 0 starts at the newest.
 async fn fetch_page(
     client: &Client,
     name: &str,
     selector: &str,
-    before: u64,
+    before_version: u64,
 ) -> Result<v1::Dataset> {
     client
         .read(|client| {
@@ -119,7 +121,13 @@ async fn fetch_page(
             let (project, name, selector) = (client.project, name.to_owned(), selector.to_owned());
             async move {
                 datasets
-                    .get(v1::GetDatasetRequest { project, name, selector, before, limit: 0 })
+                    .get(v1::GetDatasetRequest {
+                        project,
+                        name,
+                        selector,
+                        before: before_version,
+                        limit: 0,
+                    })
                     .await
             }
         })

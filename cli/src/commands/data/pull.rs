@@ -38,7 +38,7 @@ pub(crate) struct PulledVersion<'v> {
     pub(crate) name: &'v str,
     pub(crate) number: u64,
     pub(crate) root: &'v str,
-    /// The location of an in-place version; otherwise empty.
+    /// The bucket or mount that holds the data if only its manifest is stored; otherwise empty.
     pub(crate) in_place: &'v str,
 }
 

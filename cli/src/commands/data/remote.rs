@@ -1,4 +1,4 @@
-//! Access to buckets, hubs and mounts, with the user's own variables.
+//! Access to buckets, model hubs and mounts, with credentials from the user's environment.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,12 +44,13 @@ pub(super) async fn fetch(
     let advance = |bytes_read| {
         bar.set(done_bytes.fetch_add(bytes_read, Ordering::Relaxed) + bytes_read, total)
     };
-    let fetched = remote_client().fetch(manifest, &[], dir, advance).await;
+    let fetched = remote_client().fetch(manifest, /* include */ &[], dir, advance).await;
     bar.finish();
     fetched.map_err(|error| remote_error(&error))
 }
 
-/// Reads the manifest of an in-place version from its tree.
+/// Reads the manifest of an in-place version, whose data stays at `location`. The stored tree `root`
+/// holds only that manifest.
 pub(super) async fn read_manifest(
     client: &Client,
     root: &str,
@@ -59,7 +60,8 @@ pub(super) async fn read_manifest(
     let bytes = files.first().map(|(_, bytes)| bytes.as_slice()).unwrap_or_default();
     let manifest = RemoteManifest::from_bytes(bytes).map_err(|error| remote_error(&error))?;
 
-    // Another user wrote the manifest. It must not lead this host anywhere but to the shown place.
+    // Another user wrote the manifest, so it must not make this host read from any location other
+    // than the one that the version shows.
     if manifest.source != location {
         let error = format!("the manifest of {location} names another location");
         return Err(CliError::failed(error).help("add the version again"));

@@ -44,6 +44,7 @@ pub(crate) enum DataSource {
         source: RemoteSource,
         include: Vec<String>,
     },
+    /// Data that stays in its bucket; only a manifest is stored.
     InPlaceBucket(RemoteSource),
     InPlaceMount(PathBuf),
 }
@@ -125,7 +126,7 @@ impl DataSource {
             }
             Self::InPlaceBucket(source) => {
                 progress.line(&format!("● listing {}", plain(&source.to_string())));
-                let pinned = remote_client().pin(&source, &[]).await;
+                let pinned = remote_client().pin(&source, /* include */ &[]).await;
                 prepare_in_place(pinned.map_err(|error| remote_error(&error))?)
             }
             Self::InPlaceMount(path) => {

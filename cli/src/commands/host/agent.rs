@@ -192,7 +192,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
     let (global, _) = env.settings();
     if run_args.supervise {
-        start_daemon_logging(global.verbose, global.color, None);
+        start_daemon_logging(global.verbose, global.color, /* log buffer */ None);
         keep_memory_private();
         return supervise::run(run_args.dir.resolve()?, Duration::from_secs(run_args.grace)).await;
     }
@@ -203,7 +203,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     keep_memory_private();
 
     // Workers are not the agent's children, so they keep running however it exits.
-    let stop = signals::stop_on_signals(true)?;
+    let stop = signals::stop_on_signals(/* allows_forced_exit */ true)?;
     let reexec_request = ReexecRequest::on_signal(stop.clone())?;
     let drain = supervise::drain_on_signal()?;
     let accepts_upgrades = !run_args.no_upgrades;

@@ -53,7 +53,7 @@ pub(crate) struct Args {
 
 /// Runs `runyard demo`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let stop = signals::stop_on_signals(false)?;
+    let stop = signals::stop_on_signals(/* allows_forced_exit */ false)?;
     // Not under `/tmp`: workers get a private `/tmp`, which would hide the demo's files from them.
     let parent = args.dir.clone().unwrap_or_else(|| env.paths.cache.join("demo"));
     prerequisites::check(&parent, &env.paths.cache).await?;
@@ -142,7 +142,12 @@ fn cluster_options(dir: &Path, env: &CommandContext) -> Result<ClusterOptions> {
         binary,
         dir: dir.join("cluster"),
         listen: any_port,
-        agents: agent_options(AGENTS, GPUS_PER_AGENT, Some(any_port), &[]),
+        agents: agent_options(
+            AGENTS,
+            GPUS_PER_AGENT,
+            /* gateway */ Some(any_port),
+            /* mounts */ &[],
+        ),
         environments: env.paths.cache.join("envs"),
         log: std::env::var("RUNYARD_LOG").unwrap_or_else(|_| "info".into()),
         env: Default::default(),
@@ -162,8 +167,8 @@ async fn run_steps(
          build\nand serve a classifier for handwritten digits. The processes, training, statistics and \
          HTTP\nrequests are real. Only the GPUs are simulated, and they are labelled as such.")?;
 
-    let file = files::write(dir)?;
-    let repository = DemoRepository::create(file.parent().unwrap_or(dir)).await;
+    let pipeline_file = files::write(dir)?;
+    let repository = DemoRepository::create(pipeline_file.parent().unwrap_or(dir)).await;
     narrator.say(match repository {
         Some(_) => "Each run starts with a `git push` to a local repository.",
         None => "git is not available, so each run starts with `runyard run` instead of a push.",
@@ -190,7 +195,7 @@ async fn run_steps(
         client,
         narrator: narrator.clone(),
         predictor,
-        file,
+        file: pipeline_file,
         repository,
     };
 
@@ -257,7 +262,7 @@ async fn describe_cluster(
 async fn login_hint(demo: &DemoContext<'_>, dir: &Path) -> Result<String> {
     let credentials = demo.handle.with(|cluster| cluster.layout().credentials()).await?;
     write_folder_config(dir, &credentials, demo.env)?;
-    let link = LoginLink::create(&demo.client, None).await?;
+    let link = LoginLink::create(&demo.client, /* route */ None).await?;
     Ok(format!(
         "{}\n{indent:21}{}; for a new one, use `runyard open` in\n{indent:21}{}",
         link.url,

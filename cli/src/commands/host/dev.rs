@@ -56,7 +56,7 @@ pub(crate) struct Args {
 
 /// Runs `runyard dev`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let stop = signals::stop_on_signals(false)?;
+    let stop = signals::stop_on_signals(/* allows_forced_exit */ false)?;
     let handle = DevClusterHandle::open(cluster_options(&args, env)?).await?;
     let outcome = supervise(&handle, &args, env, &stop).await;
     // Stop the processes even after an error.
@@ -76,6 +76,7 @@ async fn supervise(
     stop: &CancellationToken,
 ) -> Result<()> {
     let starting = handle.try_with(Cluster::start);
+    // `adopted` names the processes of an earlier `runyard dev` that were still running.
     let adopted = tokio::select! {
         adopted = starting => adopted?,
         // The start continues on its thread. The caller waits for the cluster's lock and then stops
@@ -126,10 +127,12 @@ async fn shut_down(handle: &DevClusterHandle, env: &CommandContext) -> Result<()
 
 /// Cancels all active runs and waits for them to finish.
 async fn cancel_runs(client: &Client, env: &CommandContext) -> Result<()> {
+    let (include_finished, no_limit) = (false, 0);
+    let listing = client.list_runs(include_finished, no_limit);
     let (_, runs) =
-        tokio::time::timeout(Duration::from_secs(3), client.list_runs(false, 0)).await.map_err(
-            |_| CliError::new(CliErrorKind::Unreachable, "the coordinator is not responding"),
-        )??;
+        tokio::time::timeout(Duration::from_secs(3), listing).await.map_err(|_| {
+            CliError::new(CliErrorKind::Unreachable, "the coordinator is not responding")
+        })??;
     for run in runs.iter().filter(|run| !is_finished(&run.state)) {
         let cancelled = client.write(|client| {
             let mut runs = client.runs();
@@ -145,7 +148,7 @@ async fn cancel_runs(client: &Client, env: &CommandContext) -> Result<()> {
     }
 
     for run in runs {
-        client.wait(&run.name, None).await?;
+        client.wait(&run.name, /* timeout */ None).await?;
     }
     Ok(())
 }
@@ -166,7 +169,7 @@ async fn describe_cluster(
         .with(|cluster| (cluster.address(), cluster.gateway(), cluster.layout().root.clone()))
         .await?;
     // A coordinator that was adopted from an earlier release has no login links.
-    let link = LoginLink::create(client, None).await.ok();
+    let link = LoginLink::create(client, /* route */ None).await.ok();
     let url = link.as_ref().map_or(&status.page, |link| &link.url);
 
     let mut text = format!("coordinator  {address}\nweb UI       {url}\n");
@@ -269,6 +272,7 @@ fn local_address(requested: Option<u16>, default_port: u16, has_saved_ports: boo
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let port = match requested {
         Some(port) => port,
+        // For port 0, the cluster tries its saved port first.
         None if has_saved_ports => 0,
         None if TcpListener::bind((ip, default_port)).is_ok() => default_port,
         None => 0,

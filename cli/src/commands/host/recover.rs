@@ -23,9 +23,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let recovery = runyard_server::prepare_recovery(&dir).map_err(backup_error)?;
     env.printer.warn(&data_loss_warning(&recovery.report, env.printer.render_options().now_ms));
 
-    let (global, _) = env.settings();
+    let (flags, _) = env.settings();
     let can_ask = std::io::stdin().is_terminal() && env.printer.stderr_tty;
-    if !global.yes && !can_ask {
+    if !flags.yes && !can_ask {
         return Err(CliError::usage(
             "recovery permanently removes the other coordinators and must be confirmed; nothing was changed",
         )

@@ -104,7 +104,7 @@ fn parse_timeout(text: &str) -> std::result::Result<DurationMs, String> {
 /// Runs `runyard server`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let (global, _) = env.settings();
-    start_daemon_logging(global.verbose, global.color, None);
+    start_daemon_logging(global.verbose, global.color, /* log buffer */ None);
     match args.verb {
         Some(ServerCommand::Init { dir, external_ca }) => {
             init(&dir.resolve()?, external_ca.into_external_ca().as_ref(), env)
@@ -201,7 +201,7 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
 
     // An immediate exit is safe: the log is always consistent, and the agents are not child
     // processes.
-    let stop = signals::stop_on_signals(true)?;
+    let stop = signals::stop_on_signals(/* allows_forced_exit */ true)?;
     let program = super::full_binary()?;
     let reexec_binary = current_binary()?;
     let mut hosts = args.hosts;

@@ -27,7 +27,7 @@ pub(crate) fn stop_on_signals(allows_forced_exit: bool) -> Result<CancellationTo
             };
             tracing::info!(signal = name, "stopping");
             trigger.cancel();
-            if allows_forced_exit && earlier_signals >= SIGNALS_IGNORED {
+            if allows_forced_exit && earlier_signals >= SIGNALS_BEFORE_FORCED_EXIT {
                 std::process::exit(130);
             }
         }
@@ -36,4 +36,4 @@ pub(crate) fn stop_on_signals(allows_forced_exit: bool) -> Result<CancellationTo
 }
 
 /// Number of signals tolerated before a forced exit. A graceful shutdown has its own timeouts.
-const SIGNALS_IGNORED: u32 = 2;
+const SIGNALS_BEFORE_FORCED_EXIT: u32 = 2;

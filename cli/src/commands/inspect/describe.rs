@@ -40,6 +40,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let client = env.read_only_client().await?;
     let name = stdin::name(&args.name)?;
 
+    // Each part has its key in structured output; a part with an empty key is the top level.
     let mut parts: Vec<(&str, Box<dyn Printable>)> = Vec::new();
     let run_lookup = async {
         let target = client.resolve_target(&name).await?;
@@ -71,7 +72,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
 
     if args.events {
-        let events = super::events::collect(&client, &subject, 200).await?;
+        let events = super::events::collect(&client, &subject, /* limit */ 200).await?;
         parts.push(("events", Box::new(super::events::EventList(events))));
     }
 

@@ -75,6 +75,8 @@ async fn follow(
                 Err(status) => return Err(status.into()),
             };
 
+            // An event's position is a Raft log index and its number `n` within that entry. A bookmark
+            // is not an event: it only reports the current index.
             if event.bookmark {
                 (request.from_index, request.from_n) = (event.index + 1, 0);
                 continue;

@@ -9,7 +9,7 @@ use runyard_proto::v1;
 use runyard_types::{CpuMilli, DurationMs, GpuMilli};
 use serde_json::Value;
 
-/// Stands for the projects that the user may not read.
+/// The label of `hidden` rows, which stand for the projects that the user may not read.
 pub(super) const OTHER_PROJECTS: &str = "(other projects)";
 
 /// Arguments of `runyard queue`.

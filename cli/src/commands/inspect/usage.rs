@@ -81,8 +81,8 @@ struct UsageView {
 }
 
 impl UsageView {
-    /// Returns those of a row's project and user that the grouping keeps apart.
-    fn keys<T>(&self, project: T, user: T) -> Vec<T> {
+    /// Returns a row's leading values: its project, its user or both, depending on `--by`.
+    fn grouping_keys<T>(&self, project: T, user: T) -> Vec<T> {
         match self.by {
             None => vec![project, user],
             Some(UsageGrouping::Project) => vec![project],
@@ -91,7 +91,7 @@ impl UsageView {
     }
 
     fn cells(&self, item: &v1::Usage, label: Option<&str>) -> Vec<Cell> {
-        let mut cells = self.keys(Cell::new(&item.project), Cell::new(&item.user));
+        let mut cells = self.grouping_keys(Cell::new(&item.project), Cell::new(&item.user));
         if let Some((first, label)) = cells.first_mut().zip(label) {
             *first = Cell::new(label);
         }
@@ -101,6 +101,7 @@ impl UsageView {
             Some(ratio) => Cell::with_raw(percent(ratio), ratio),
             None => Cell::with_raw("unknown", ""),
         };
+        // The fraction of the GPU time for which utilization was sampled.
         let measured = (item.measured_gpu_ms as f64 / item.gpu_ms.max(1) as f64).min(1.0);
         let hours_cell = |ms| Cell::with_raw(hours(ms), ms as f64 / 3_600_000.0);
         cells.extend([
@@ -132,11 +133,13 @@ impl Printable for UsageView {
 
     fn names(&self) -> Vec<String> {
         let visible = self.response.items.iter().filter(|item| !item.hidden);
-        visible.map(|item| self.keys(item.project.as_str(), item.user.as_str()).join("/")).collect()
+        visible
+            .map(|item| self.grouping_keys(item.project.as_str(), item.user.as_str()).join("/"))
+            .collect()
     }
 
     fn table(&self, _options: &RenderOptions) -> Table {
-        let mut columns = self.keys(Column::new("PROJECT"), Column::new("USER"));
+        let mut columns = self.grouping_keys(Column::new("PROJECT"), Column::new("USER"));
         columns
             .extend(["GPU-HOURS", "UTILIZATION", "MEASURED", "CPU-HOURS"].map(Column::untruncated));
         let mut table = Table::new(columns, "Nothing ran in this period.");

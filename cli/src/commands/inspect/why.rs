@@ -52,14 +52,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let mut explanations = Vec::new();
     for WhyQuery { key, similar_tasks } in queries {
         let response = client.why(&key).await?;
-        let last_lines = fetch_last_lines(&client, &response.log).await;
+        let deciding_worker = &response.log;
+        let last_lines = fetch_last_lines(&client, deciding_worker).await;
         explanations.push(TaskExplanation { response, last_lines, similar_tasks });
     }
 
-    let next = explanations
+    let next_command = explanations
         .iter()
         .map(|explanation| explanation.response.next.clone())
-        .find(|next| !next.is_empty());
+        .find(|next_command| !next_command.is_empty());
     env.printer.show(&ExplanationList(explanations))?;
     if let Some(first) = omitted.first() {
         let omitted_tasks: usize = omitted.iter().map(|query| query.similar_tasks + 1).sum();
@@ -68,8 +69,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             first.key
         ));
     }
-    if let Some(next) = next {
-        env.printer.suggest_command(&plain(&next));
+    if let Some(next_command) = next_command {
+        env.printer.suggest_command(&plain(&next_command));
     }
     Ok(ExitOutcome::OK)
 }

@@ -117,7 +117,7 @@ async fn accept(
 async fn forward(client: &Client, worker: &str, port: u16, stream: TcpStream) -> Result<()> {
     // Disable Nagle's algorithm so that keystrokes are sent immediately.
     let _ = stream.set_nodelay(true);
-    let tunnel = client.open_exec_stream(worker, None, What::Port(port.into())).await?;
+    let tunnel = client.open_exec_stream(worker, /* rank */ None, What::Port(port.into())).await?;
     let (reader, writer) = stream.into_split();
     tunnel.serve(reader, writer, sink()).await.map(drop)
 }

@@ -63,7 +63,7 @@ pub(crate) async fn run(
 
     let code = tokio::select! {
         // Dropping this future terminates the command.
-        code = serve(stream, streams.input) => code?,
+        code = connect_stdio(stream, streams.input) => code?,
         () = forward_signals(&control, streams.terminal) => return Ok(ExitOutcome::of(CliErrorKind::Interrupted)),
     };
     Ok(ExitOutcome(u8::try_from(code).unwrap_or(u8::MAX)))
@@ -111,7 +111,7 @@ pub(crate) async fn run_piped(
     Ok(ExecOutcome { code, stderr: plain(String::from_utf8_lossy(&stderr).trim()), description })
 }
 
-async fn serve(stream: ExecStream, has_input: bool) -> Result<u32> {
+async fn connect_stdio(stream: ExecStream, has_input: bool) -> Result<u32> {
     let input: Box<dyn AsyncRead + Unpin> =
         if has_input { Box::new(duplicate(std::io::stdin())?) } else { Box::new(empty()) };
     stream.serve(input, duplicate(std::io::stdout())?, duplicate(std::io::stderr())?).await

@@ -16,8 +16,8 @@ use crate::commands::value_parsers::parse_duration;
 /// Starts bash if it is installed, and sh otherwise.
 const SHELL_SCRIPT: &str = "if command -v bash >/dev/null; then exec bash; else exec sh; fi";
 
-/// Script of a stage that exists only to host shells. It exits once no session has been open for
-/// `IDLE` seconds.
+/// Script of a stage that exists only to host shells. It checks every `STEP` seconds, and exits once
+/// no session has been open for `IDLE` seconds. `idle_script` fills in both.
 ///
 /// In a PID namespace, a process that entered from outside has parent PID 0, which is otherwise
 /// true only of PID 1. Without a PID namespace the shim is not PID 1, and the helper process that

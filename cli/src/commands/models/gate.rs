@@ -109,7 +109,7 @@ async fn decide(
 pub(crate) struct GateOutput(pub(crate) v1::GateView);
 
 impl GateOutput {
-    /// Returns why a candidate that the gate has not turned down is not promoted.
+    /// Returns why the gate's run may not promote at all, unless the candidate was turned down anyway.
     fn skipped_promotion(&self) -> Option<&str> {
         let is_candidate = matches!(self.0.decision.as_str(), "passed" | "approved" | "waiting");
         Some(self.0.no_promote.as_str()).filter(|cause| is_candidate && !cause.is_empty())
@@ -168,6 +168,7 @@ impl Printable for GateOutput {
 
         // Avoid repeating the reason: the report of a rejecting gate already starts with it.
         let reason = if gate.text.contains(&gate.reason) { "" } else { &gate.reason };
+        // Without an approver, the reason is the gate's summary of its checks, one per line.
         let is_summary = gate.approver.is_empty() && !gate.verdict.is_empty();
         if !reason.is_empty() && !is_summary {
             out.push_str(&format!(" ({})", plain(reason)));

@@ -99,7 +99,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 None => format!("removed {model}@{alias}"),
             });
             if env.printer.is_structured_format() {
-                env.printer.show(&ModelView(moved, Vec::new()))?;
+                env.printer.show(&ModelView(moved, /* releases */ Vec::new()))?;
             }
 
             if version.is_some() && is_followed(&client, model, alias).await {
@@ -190,18 +190,27 @@ fn selector(reference: &ModelRef) -> String {
     }
 }
 
+/// Fetches a model with the version that `selector` names or, if it is empty, with a page of the
+/// versions below `before_version`. A `before_version` of 0 starts at the newest.
 pub(super) async fn fetch_page(
     client: &Client,
     name: &str,
     selector: &str,
-    before: u64,
+    before_version: u64,
 ) -> Result<v1::Model> {
     client
         .read(|client| {
             let mut models = client.models();
             let (project, name, selector) = (client.project, name.to_owned(), selector.to_owned());
             async move {
-                models.get_model(v1::GetModelRequest { project, name, selector, before }).await
+                models
+                    .get_model(v1::GetModelRequest {
+                        project,
+                        name,
+                        selector,
+                        before: before_version,
+                    })
+                    .await
             }
         })
         .await

@@ -36,7 +36,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         start(&client, env, &args).await?
     } else {
         let run = client.resolve_target(&args.reference).await?.run;
-        // Refuses any other run at once, instead of after waiting for it.
+        // The comparison fails for a run that `reproduce` did not start. Find that out now, instead
+        // of after waiting for the run.
         compare(&client, &run).await?;
         run
     };
@@ -47,7 +48,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     let progress = Progress::new(&env.printer);
-    let watching = follow(&client, &progress, &run, |_| Ok(false));
+    let never_stop_early = |_: &v1::Run| Ok(false);
+    let watching = follow(&client, &progress, &run, never_stop_early);
     if let AttachOutcome::Detached(exit) =
         follow_until_detached(env, &progress, &run, args.timeout, watching).await?
     {
@@ -121,6 +123,7 @@ impl Printable for ReportView<'_> {
             let omitted = (omitted > 0).then(|| format!("and {omitted} more"));
             let files: Vec<&str> =
                 output.changed_files.iter().chain(&omitted).map(String::as_str).collect();
+            // `is_version` marks the output that was registered as the version.
             let version = if output.is_version { self.0.version.as_str() } else { "" };
             table.row([&output.name, &output.verdict, version, &files.join(", ")].map(Cell::new));
         }

@@ -74,6 +74,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
 
     let description = Rows::describe(&rows, baseline.as_ref());
+    // `pair` compares the results with those of `--against`.
     let has_same_examples = description.pair.as_ref().is_none_or(|pair| pair.same_set);
     env.printer.show(&ResultsCheckView(description))?;
     if has_same_examples {
@@ -190,6 +191,7 @@ impl Printable for ResultsCheckView {
 
         let mut table = Table::new(columns, "No metric columns.");
         for (name, column) in &self.0.metrics {
+            // The fraction of examples on which the two models differ.
             let discordance = self.0.pair.as_ref().and_then(|pair| pair.discordance.get(name));
             let kind = if column.binary { "0/1" } else { "numbers" };
             let derived = if column.derived { ", from predictions" } else { "" };

@@ -116,7 +116,7 @@ fn display_name(path: &Path) -> String {
 }
 
 /// Reads and parses a pipeline file. Errors are printed and fail the command; warnings are deferred
-/// to [`PipelineFile::report`].
+/// to [`PipelineFile::report_findings`].
 pub(crate) fn load(
     env: &CommandContext,
     path: Option<&Path>,

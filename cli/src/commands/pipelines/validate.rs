@@ -46,9 +46,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         (pipeline_file::load(env, args.file.as_deref(), format)?, None)
     };
 
-    let mut findings = file.findings(&[], Severity::Warning);
-    // Only these count, so that `--strict` keeps accepting the version 1 files that it accepted
-    // before there was a version 2.
+    let no_stage_filter: &[String] = &[];
+    let missing_input_severity = Severity::Warning;
+    let mut findings = file.findings(no_stage_filter, missing_input_severity);
+    // `--strict` does not count the warnings about format version 1, so that it keeps accepting the
+    // files that it accepted before there was a version 2.
     let strict_warnings = if args.strict { findings.len() } else { 0 };
     let version_1_warnings = file.version_1_warnings();
     let next_verb = if version_1_warnings.is_empty() { "plan" } else { "validate --upgrade" };
@@ -58,7 +60,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         strict_warnings == 0 && findings.iter().all(|finding| finding.severity != Severity::Error);
     match upgrade {
         Some(upgrade) if passes => write_and_report(env, format, &file, &findings, &upgrade)?,
-        // A field of their own, because programs take an empty `items` to mean a clean file.
+        // The version warnings get their own field, because programs take an empty `items` to mean
+        // a clean file.
         _ if format == DiagnosticFormat::Json && !version_1_warnings.is_empty() => {
             let mut document = pipeline_file::json_list(&findings);
             document["version_warnings"] = serde_json::json!(version_1_warnings);
@@ -74,8 +77,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     // These go to stderr in every format: the files next to the pipeline differ between checkouts,
     // and a file that earlier releases found clean must keep its empty `items`.
-    let mut advisories = snapshot_warnings(&file, &[], &file.command_line("validate --upgrade"));
-    advisories.extend(ungated_deploy_warnings(&file.pipeline, &[]));
+    let mut advisories =
+        snapshot_warnings(&file, no_stage_filter, &file.command_line("validate --upgrade"));
+    advisories.extend(ungated_deploy_warnings(&file.pipeline, no_stage_filter));
     for warning in &advisories {
         env.printer.warn(&format!("warning: {}", plain(warning)));
     }

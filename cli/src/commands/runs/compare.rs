@@ -74,6 +74,7 @@ fn keep_named_metrics(response: &mut v1::CompareRunsResponse, names: &[String]) 
     if let Some(name) = names.iter().find(|name| !curves().any(|curve| is_named(curve, name))) {
         let available: BTreeSet<&str> = curves().map(|curve| curve.name.as_str()).collect();
         let mut available = Vec::from_iter(available);
+        // Names that contain the requested one sort first, and then by edit distance.
         let distance =
             |other: &str| (!other.contains(name.as_str()), strsim::osa_distance(name, other));
         available.sort_by_cached_key(|other| distance(other));

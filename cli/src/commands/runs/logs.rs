@@ -121,6 +121,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         attempt,
         worker: args.worker,
         system: args.system,
+        // Interleave the records of concurrent workers.
         together: true,
         ..Default::default()
     };
@@ -172,7 +173,7 @@ fn check_target_has_log(run: &v1::Run, target: &RunTarget) -> Result<()> {
     }
 }
 
-/// Prints why a run is waiting, for as long as all of it is. Never returns.
+/// Prints why a run is waiting, until one of its tasks starts or it ends. Never returns.
 async fn print_wait_reasons(
     client: &Client,
     env: &CommandContext,

@@ -80,6 +80,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
 
         if args.watch && env.printer.stdout_tty && !env.printer.is_machine_readable() {
+            // Move the cursor to the top left and clear the screen.
             env.printer.write_stdout(b"\x1b[H\x1b[J")?;
         }
         let csv = env.printer.format == Some(OutputFormat::Csv);
@@ -201,6 +202,7 @@ impl Printable for MetricsView {
     }
 }
 
+/// GPU telemetry: recent samples of the response's `devices`, or else the past totals in its `used`.
 struct DeviceMetricsView {
     response: v1::MetricsResponse,
     csv: bool,

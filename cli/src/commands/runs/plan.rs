@@ -102,6 +102,7 @@ impl Printable for PlanView {
 
         let mut table = Table::new(columns, "The pipeline has no stages.");
         for stage in &self.response.stages {
+            // `placement` explains in words where the stage would run, or why it cannot yet.
             let node = if stage.node.is_empty() { &stage.placement } else { &stage.node };
             table.row([
                 Cell::new(&stage.stage),

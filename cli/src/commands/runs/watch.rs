@@ -93,7 +93,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                  or task")));
     }
 
-    let watching = follow(&client, &progress, &run, |_| Ok(false));
+    let never_stop_early = |_: &v1::Run| Ok(false);
+    let watching = follow(&client, &progress, &run, never_stop_early);
     let finished_run =
         match follow_until_detached(env, &progress, &run, args.timeout, watching).await? {
             AttachOutcome::Completed(run) => *run,

@@ -113,6 +113,7 @@ fn settings(env: &CommandContext) -> Result<Vec<EffectiveSetting>> {
             |config| config.context.clone(),
             "",
         ),
+        // Only a config file sets this: it has no flag, variable or default.
         resolve("credentials", None, "", "", credentials, ""),
         resolve(
             "ca",

@@ -58,7 +58,8 @@ pub(super) async fn rotate(env: &CommandContext, args: Args) -> Result<()> {
     let mut authorities = list(env, &client).await?;
     authorities.items.retain(|cert| cert.kind == "authority");
     env.printer.show(&authorities)?;
-    if response.is_alone {
+    let is_only_ca = response.is_alone;
+    if is_only_ca {
         env.printer.note(&format!("{} is now the only trusted CA", response.fingerprint));
         return Ok(());
     }

@@ -9,7 +9,7 @@ use runyard_text::shell_quote_if_needed;
 use serde_json::Value;
 
 /// Prints the two commands that join and start a new coordinator. There are no commands if it has
-/// already joined.
+/// already joined, in which case the invitation has no token.
 pub(super) fn show(env: &CommandContext, invitation: &v1::AddPeerResponse) -> Result<()> {
     let commands = commands(invitation);
     if env.printer.is_structured_format() {

@@ -11,7 +11,7 @@ use crate::commands::list::IndexedList;
 
 /// Clock skew below this threshold is not worth showing.
 const CLOCK_SKEW_SHOWN_MIN_MS: u64 = 100;
-/// How long an automatic repair is still reported: one day.
+/// How long a rebuild of a coordinator's corrupt indexes is still reported: one day.
 const REBUILD_WARNING_MS: u64 = 86_400_000;
 
 /// Prints the coordinators, followed by a summary and warnings about problems and pending changes.
@@ -65,14 +65,13 @@ fn summarize(status: &v1::StatusResponse) -> ClusterSummary {
     }
 
     warnings.extend(status.peers.iter().filter_map(|peer| rebuild_warning(peer, status.now_ms)));
+    let expiring_certs = status.ending.iter();
     warnings.extend(
-        status
-            .ending
-            .iter()
+        expiring_certs
             .map(|cert| format!("{}: {}", describe_expiry(cert, status.now_ms), cert.remedy)),
     );
-    for awaited in &status.awaited {
-        let v1::AwaitedPeer { host, until_ms, replaces } = awaited;
+    for invited_peer in &status.awaited {
+        let v1::AwaitedPeer { host, until_ms, replaces } = invited_peer;
         let host = if host.is_empty() { "a new coordinator" } else { host };
         let replacement = match replaces.as_str() {
             "" => String::new(),
@@ -109,8 +108,8 @@ pub(crate) fn cluster_problems(status: &v1::StatusResponse) -> Vec<String> {
 }
 
 /// Describes which certificate expires or has expired, and when.
-pub(crate) fn describe_expiry(ending: &v1::EndingCertificate, now_ms: u64) -> String {
-    let v1::EndingCertificate { kind, name, until_ms, .. } = ending;
+pub(crate) fn describe_expiry(cert: &v1::EndingCertificate, now_ms: u64) -> String {
+    let v1::EndingCertificate { kind, name, until_ms, .. } = cert;
     let subject = match kind.as_str() {
         "authority" => format!("CA certificate {name}"),
         "node" => format!("the certificate of node {name}"),
@@ -149,11 +148,11 @@ impl Printable for PeerList {
             value["blobs_disk"] = json_of("DiskRoom", disk)?;
         }
 
-        let awaited = status.awaited.iter().map(|peer| json_of("AwaitedPeer", peer));
-        let ending = status.ending.iter().map(|cert| json_of("EndingCertificate", cert));
-        value["ending"] = ending.collect::<Result<Vec<_>>>()?.into();
+        let invited_peers = status.awaited.iter().map(|peer| json_of("AwaitedPeer", peer));
+        let expiring_certs = status.ending.iter().map(|cert| json_of("EndingCertificate", cert));
+        value["ending"] = expiring_certs.collect::<Result<Vec<_>>>()?.into();
         value["trouble"] = status.trouble.as_str().into();
-        value["awaited"] = awaited.collect::<Result<Vec<_>>>()?.into();
+        value["awaited"] = invited_peers.collect::<Result<Vec<_>>>()?.into();
         Ok(value)
     }
 
@@ -197,6 +196,7 @@ impl Printable for PeerList {
             table.row([
                 Cell::new(&peer.id),
                 role_cell(peer),
+                // Time since the last contact; absent while the coordinator is in contact.
                 match peer.silent_ms {
                     Some(ms) if peer.addresses.is_empty() => Cell::with_raw("never", ms),
                     Some(ms) => Cell::with_raw(format!("{} s ago", ms / 1_000), ms),
@@ -228,6 +228,7 @@ impl Printable for PeerList {
 }
 
 fn role_cell(peer: &v1::PeerView) -> Cell {
+    // The successor's ID is empty until it has joined.
     let details = match (peer.successor.as_deref(), peer.role.as_str()) {
         (None, _) if !peer.waits_for.is_empty() => format!("waits for {}", peer.waits_for),
         (None, _) => String::new(),

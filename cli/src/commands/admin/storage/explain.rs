@@ -41,11 +41,13 @@ impl ListItem for v1::StoredItem {
         ];
 
         let mut table = Table::new(columns, "It has no data in the store.");
-        // The keepers of a whole run would fill several screens.
+        // A keeper is a run, version or other object that keeps an item from being collected. Those of
+        // a whole run would fill several screens.
         let is_brief = items.len() > 1 && options.width.is_some() && !options.wide;
         for item in items {
             let mut name = item.name.as_str();
             let mut add_row = |keeper: &str, until: &str| {
+                // Only an item's first row shows its name.
                 let data = Cell::with_raw(std::mem::take(&mut name), &item.name);
                 table.row([data, Cell::new(keeper), Cell::new(until), Cell::new(&item.digest)]);
             };

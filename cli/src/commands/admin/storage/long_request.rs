@@ -1,4 +1,4 @@
-//! Follows a storage request that may take minutes. Only silence has a timeout.
+//! Follows a storage request that may take minutes. It times out only if progress reports stop.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use tonic::{Code, Response, Status, Streaming};
 /// The coordinator reports progress every second.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends a request, shows its progress, and returns its result. `split` takes a message apart.
+/// Sends a request, shows its progress, and returns its result. `split` returns the progress update
+/// and the final result that a streamed message holds.
 pub(super) async fn request_with_progress<M, T, F>(
     env: &CommandContext,
     mut send: impl FnMut() -> F,

@@ -79,6 +79,7 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 /// Describes the data that the new `periods` may keep for a shorter time than `policy` does.
+/// Both are in the order outputs, checkpoints, logs, cache.
 fn shortened_periods(policy: &v1::RetentionPolicy, periods: &[String]) -> Vec<String> {
     let changes = policy.rules.iter().zip(periods).filter_map(|(rule, period)| {
         if period == "default" {

@@ -1,4 +1,5 @@
-//! Prints repositories: their settings, last poll, problems and decisions.
+//! Prints repositories: their settings, last poll, problems and trigger decisions. A decision records
+//! why a commit did or did not start a run.
 
 use runyard_errors::Result;
 use runyard_output::{

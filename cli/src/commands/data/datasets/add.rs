@@ -46,11 +46,12 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
         response.await
     };
 
-    send(String::new(), &path, true).await?;
+    // Let the coordinator refuse the request before anything is uploaded.
+    send(/* root */ String::new(), &path, /* check_only */ true).await?;
 
     let progress = Progress::new(&env.printer);
     let data = source.prepare(env, &progress).await?;
-    let register = async |root| send(root, &data.origin, false).await;
+    let register = async |root| send(root, &data.origin, /* check_only */ false).await;
     let (response, upload) = data.add(&client, env, &progress, register).await?;
 
     let version = response.version.unwrap_or_default();

@@ -9,6 +9,7 @@ use runyard_tables::TableSummary;
 /// The files of a version.
 pub(super) enum VersionListing {
     Stored(Tree),
+    /// The data stays in its bucket or mount, and only this manifest is stored.
     InPlace(RemoteManifest),
 }
 
@@ -71,7 +72,7 @@ impl<'l> ListedFile<'l> {
         }
     }
 
-    /// Returns `None` if the listings do not tell.
+    /// Compares the files' content. Returns `None` if the listings have no comparable checksums.
     fn is_equal(self, other: Self) -> Option<bool> {
         let checksums_match =
             |a: &Option<String>, b: &Option<String>| Some(a.as_ref()? == b.as_ref()?);

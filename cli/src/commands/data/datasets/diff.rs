@@ -40,6 +40,7 @@ pub(super) async fn run(args: DiffArgs, env: &CommandContext) -> Result<()> {
 
     let (mut tables, skipped) = tables_within(&mut changes, args.max_download.0);
     let progress = Progress::new(&env.printer);
+    // `side` indexes the `[old, new]` pairs in a `FileChange`.
     for (side, (name, listing)) in [(&old_name, &old), (&new_name, &new)].into_iter().enumerate() {
         let dir = temporary_dir()?;
         match listing {
@@ -122,8 +123,8 @@ fn tables_within<'c, 'l>(
     (tables, skipped)
 }
 
-/// Copies one side of `tables` from where it lies. A failure becomes the table's note, because the
-/// data of an old version has usually been overwritten.
+/// Copies the old or new `side` of `tables` from the bucket or mount of an in-place version. A failure
+/// only skips the table, because the data of an old version has usually been overwritten.
 async fn fetch_in_place(
     manifest: &RemoteManifest,
     tables: &mut [&mut FileChange<'_>],

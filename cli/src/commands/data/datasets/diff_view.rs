@@ -45,7 +45,7 @@ fn changed_columns<'c>(change: &'c FileChange<'_>) -> Vec<ColumnChange<'c>> {
     }
 }
 
-/// Formats a value of each side that has the file, with `?` where it is unknown.
+/// Formats `[old, new]` values for each version that has the file, with `?` where one is unknown.
 fn old_to_new(
     change: &FileChange<'_>,
     values: [Option<u64>; 2],

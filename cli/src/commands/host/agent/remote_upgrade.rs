@@ -15,6 +15,7 @@ pub(super) fn spawn_upgrader(dir: PathBuf) -> mpsc::Sender<UpgradeBinary> {
     drop(task::spawn("upgrades", async move {
         while let Some(binary) = binaries.recv().await {
             let state_dir = dir.clone();
+            // `order` is the number under which the cluster tracks this upgrade.
             let started = task::blocking(move || {
                 start_upgrade(&state_dir, &binary).map_err(|error| (binary.order, error))
             });

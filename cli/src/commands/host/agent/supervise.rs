@@ -94,11 +94,11 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
     let drain_timeout = grace.saturating_sub(STOP_TIMEOUT.min(grace / 4));
     let _ = tokio::time::timeout(drain_timeout, wait_for_exit(&mut agent, &mut child_exits)).await;
 
-    // Stop the remaining workers: they are too slow, or were never asked to leave, for example
+    // Stop the remaining workers: they are too slow, or were never asked to stop, for example
     // because no coordinator responds.
-    let roots = vec![dir.join("workers")];
+    let worker_roots = vec![dir.join("workers")];
     let remaining = grace.saturating_sub(shutdown_start.elapsed());
-    let stopped = task::blocking(move || workers::stop_all(&roots, remaining)).await;
+    let stopped = task::blocking(move || workers::stop_all(&worker_roots, remaining)).await;
 
     // Let the agent report their results to the cluster.
     let _ = tokio::time::timeout(FINAL_REPORT_TIMEOUT, wait_for_exit(&mut agent, &mut child_exits))

@@ -55,7 +55,8 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         None => Ok(()),
     };
 
-    record_outcome(false, String::new())?;
+    // Neither done nor failed means that the upgrade is in progress.
+    record_outcome(/* done */ false, /* failure */ String::new())?;
     let upgraded = upgrade(&dir, args.file, args.expect, Duration::from_secs(args.within)).await;
     let failure = upgraded.as_ref().err().map(CliError::to_single_line).unwrap_or_default();
     record_outcome(upgraded.is_ok(), failure)?;

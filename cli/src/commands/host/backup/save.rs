@@ -65,7 +65,7 @@ impl Drop for PartialFile {
     }
 }
 
-/// Until when collection spares a backup's blobs, or why that is not promised.
+/// Until when (Unix ms) garbage collection spares a backup's blobs, or why that is not promised.
 type BlobsKeptUntil = std::result::Result<u64, String>;
 
 /// Saves a backup of the cluster state to `file`, readable only by its owner.

@@ -81,8 +81,8 @@ impl DemoContext<'_> {
         added.await.map(drop)
     }
 
-    /// Asks for polls, as a forge's webhook would, until `commit` has started a run. Returns the
-    /// run's name.
+    /// Makes the coordinator poll the repository, as a forge's webhook would, until `commit` has
+    /// started a run. Returns the run's name.
     async fn triggered_run(&self, commit: &str) -> Result<String> {
         let deadline = Instant::now() + TRIGGER_TIMEOUT;
         loop {

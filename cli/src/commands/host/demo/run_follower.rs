@@ -15,7 +15,7 @@ use crate::commands::host::dev::handle::list_nodes;
 
 /// How often GPU telemetry is printed.
 const TELEMETRY_INTERVAL: Duration = Duration::from_millis(2_500);
-/// Minimum interval between preparation details of one stage.
+/// Minimum interval between two lines about one stage's preparation, such as an installer's progress.
 const DETAIL_INTERVAL: Duration = Duration::from_millis(1_500);
 /// Delay before reconnecting.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -30,6 +30,7 @@ pub(super) struct RunFollower {
     run: v1::Run,
     /// The summary last printed for each stage, and for each finished trial.
     printed_summaries: BTreeMap<String, String>,
+    /// For each stage, the preparation detail last printed, such as an installer's progress, and when.
     printed_details: BTreeMap<String, (Instant, String)>,
     /// The log received so far from each worker.
     logs: BTreeMap<String, WorkerLogBuffer>,
@@ -197,6 +198,7 @@ impl RunFollower {
         };
 
         let is_held_by_run = |device: &&v1::Device| {
+            // `held_by` is a worker key, in which the run's name precedes the last slash.
             device.held_by.rsplit('/').nth(1).is_some_and(|run| run == self.run.name)
         };
         for node in &nodes {

@@ -142,6 +142,7 @@ impl Printable for NodeView {
                     }
                     (problem, _) => Cell::with_raw("✗ bad", problem).with_tone(Tone::Bad),
                 },
+                // `held_by` names a worker; `busy` describes use from outside Runyard.
                 match (device.held_by.as_str(), device.busy.as_str()) {
                     ("", "") => Cell::new(""),
                     ("", busy) => Cell::new(format!("busy ({busy})")),
@@ -268,8 +269,8 @@ fn section(title: &str, items: &[String], options: &RenderOptions) -> String {
 
 /// Names a worker, and says why it is still present if it cannot be killed or a drain waits for it.
 fn describe_worker(node: &v1::Node, key: &str) -> String {
-    if let Some(wedged) = node.wedged.iter().find(|worker| worker.key == key) {
-        format!("{key}: unkillable since {}: {}", minute(wedged.since_ms), wedged.why)
+    if let Some(unkillable) = node.wedged.iter().find(|worker| worker.key == key) {
+        format!("{key}: unkillable since {}: {}", minute(unkillable.since_ms), unkillable.why)
     } else if let Some(awaited) = node.awaited.iter().find(|worker| worker.key == key) {
         format!("{key}: {}", awaited.why)
     } else {
@@ -283,6 +284,7 @@ fn problems(node: &v1::Node) -> Vec<String> {
         let problem = fault.or(Some(&device.warning).filter(|warning| !warning.is_empty()))?;
         Some(format!("GPU {}: {problem}", device.index))
     });
+    // `apart` says which other nodes this one cannot reach.
     let gang_exclusions =
         node.apart.iter().map(|reason| format!("excluded from multi-node gangs: {reason}"));
     let node_warnings =

@@ -1,4 +1,7 @@
 //! The parts of a deployment's view that describe its rollout, watch and autoscaling.
+//!
+//! The watch runs statistical tests on a revision's live traffic, one per signal, such as the error
+//! rate. A step's hold is the minimum time that the rollout stays at that step.
 
 use runyard_output::{Cell, Column, RenderOptions, Table, age};
 use runyard_proto::v1;
@@ -59,6 +62,7 @@ pub(super) fn signals(deployment: &v1::Deployment, options: &RenderOptions) -> O
         table.row([
             Cell::new(&signal.name),
             Cell::new(signal.samples),
+            // At 100%, the test has enough evidence to act.
             Cell::new(format!("{:.0}%", (signal.evidence * 100.0).floor())),
             Cell::new(&signal.detail),
         ]);

@@ -89,6 +89,7 @@ impl RunView {
             run.params.iter().map(|(name, value)| format!("{name}={value}")).collect();
         params.sort();
         let time_spent = |ms: u64, resource: &str| {
+            // `duration` treats a start time of 0 as unknown, so shift both ends by 1 ms.
             (ms > 0).then(|| format!("{} of {resource} time", duration(0, 1, ms + 1)))
         };
         let energy = run.energy_joules.map(|joules| energy(joules as f64));
@@ -107,6 +108,7 @@ impl RunView {
             ("created", time(run.created_ms)),
             ("took", duration(options.now_ms, run.started_ms, run.ended_ms)),
             ("by", run.principal.clone()),
+            // The archived run that this one repeats.
             ("again", run.again.clone()),
             ("commit", git_line(&git)),
             ("params", params.join(" ")),
@@ -332,6 +334,7 @@ impl Printable for RunView {
             let nodes: Vec<&str> = last_attempt
                 .map(|attempt| attempt.workers.iter().map(|worker| worker.node.as_str()).collect())
                 .unwrap_or_default();
+            // In a sweep, `trial` holds the trial's own state.
             let is_trial = !task.trial.is_empty();
             let state = if is_trial { &task.trial } else { &task.state };
             let has_own_reason = is_trial || !task.reason.is_empty();

@@ -16,10 +16,12 @@ use super::{format_fields, rollout};
 pub(crate) struct ModelView(pub(crate) v1::Model, pub(crate) Vec<v1::Release>);
 
 impl ModelView {
-    /// Returns a version's status as people read it. The recorded one is `served` even if only
-    /// staging served the version, or still does after a rollback in production.
+    /// Returns the status to display for a version. The recorded status is `served` even if only
+    /// staging served the version, or production rolled it back; the release's state is shown then.
     pub(super) fn status_label<'a>(&'a self, version: &'a v1::ModelVersion) -> &'a str {
-        let releases = self.1.iter().filter(|release| release.model_version == version.version);
+        let Self(_, releases) = self;
+        let releases = releases.iter().filter(|release| release.model_version == version.version);
+        // A live release decides, or else the newest one that was replaced or rolled back.
         let decisive = releases.map(|release| &*release.state).min_by_key(|state| match *state {
             "live" => 0,
             "replaced" | "rolled_back" => 1,

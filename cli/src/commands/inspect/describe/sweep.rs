@@ -7,8 +7,8 @@ use runyard_proto::v1;
 
 use super::format_fields;
 
-/// Returns the tasks that list a stage. A sweep has one, with the stage's state and progress and
-/// the best trial's metrics and outputs.
+/// Returns the tasks to show as a stage's table rows. A sweep gets one synthetic task, with the
+/// stage's state and progress and the best trial's metrics and outputs.
 pub(crate) fn listed_tasks<'a>(run: &v1::Run, stage: &'a v1::Stage) -> Vec<Cow<'a, v1::Task>> {
     let Some(sweep) = &stage.sweep else { return stage.tasks.iter().map(Cow::Borrowed).collect() };
     let best = stage.tasks.iter().find(|task| task.key == sweep.best_task);

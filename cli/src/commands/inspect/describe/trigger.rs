@@ -17,8 +17,8 @@ pub(crate) fn short_ref(full_ref: &str) -> String {
     }
 }
 
-/// Returns labelled facts about a run's trigger, hold, approvals, data versions and restrictions. The
-/// texts are not escaped. An ordinary run that was started by hand has none.
+/// Returns labelled facts about what a run waits for, and its trigger, approvals, data versions and
+/// restrictions. The texts are not escaped. An ordinary run that was started by hand has none.
 pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
     let mut facts = Vec::new();
     if !run.waiting_for.is_empty() {
@@ -70,6 +70,7 @@ pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
     facts.extend(run.alias_warnings.iter().map(|warning| ("warning", warning.clone())));
 
     let is_release_stage = |stage: &v1::Stage| matches!(stage.kind.as_str(), "gate" | "deploy");
+    // `no_promote` is the reason why the run may not promote or deploy.
     if !run.no_promote.is_empty() && run.stages.iter().any(is_release_stage) {
         facts.push(("promotion", format!("skipped: {}", run.no_promote)));
     }

@@ -119,16 +119,17 @@ async fn check_coordinator(env: &CommandContext, client: &Client, checks: &mut V
     });
 
     // Assume that the response took half of the round-trip time to arrive.
-    let offset =
+    let offset_ms =
         now_ms.abs_diff(status.now_ms + u64::try_from(latency.as_millis() / 2).unwrap_or(0));
-    checks.push(if offset > CLOCK_OFFSET_MS_MAX {
+    // `duration` treats a start time of 0 as unknown, so both ends are shifted by 1 ms.
+    checks.push(if offset_ms > CLOCK_OFFSET_MS_MAX {
         HostCheck::warn(
             "clock",
-            format!("{} offset from the coordinator", duration(0, 1, offset + 1)),
+            format!("{} offset from the coordinator", duration(0, 1, offset_ms + 1)),
             "synchronize both clocks with NTP or chrony",
         )
     } else {
-        HostCheck::ok("clock", format!("{offset} ms offset from the coordinator"))
+        HostCheck::ok("clock", format!("{offset_ms} ms offset from the coordinator"))
     });
 
     checks.push(match status.disk.as_str() {

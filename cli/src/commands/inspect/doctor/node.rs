@@ -84,7 +84,8 @@ fn check_address(node: &v1::Node) -> HostCheck {
 fn check_connectivity(node: &v1::Node) -> Option<HostCheck> {
     const NAME: &str = "other nodes";
     let speed = node.link_bytes_per_second;
-    match (node.apart.first(), node.link_slow.as_str()) {
+    let unreachable_reason = node.apart.first();
+    match (unreachable_reason, node.link_slow.as_str()) {
         (Some(reason), _) => Some(HostCheck::warn(
             NAME,
             format!("excluded from multi-node gangs: {reason}"),

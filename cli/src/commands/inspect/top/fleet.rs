@@ -25,6 +25,7 @@ const WIDE_TERMINAL_COLUMNS: u16 = 110;
 /// The cluster's nodes, runs and deployments at one point in time.
 #[derive(Debug)]
 pub(super) struct FleetSnapshot {
+    /// Raft log index at which the nodes were read.
     index: u64,
     pub(super) read_ms: u64,
     /// Sorted so that nodes that need attention come first.
@@ -51,12 +52,15 @@ impl FleetSnapshot {
             let mut fleet = client.fleet();
             async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
         });
-        let (nodes, runs) = tokio::try_join!(nodes, client.list_runs(false, 0))?;
+        let (include_finished, no_limit) = (false, 0);
+        let (nodes, (_, runs)) =
+            tokio::try_join!(nodes, client.list_runs(include_finished, no_limit))?;
 
+        // Only a replica's key has an `@`, as in `churn@3/replica`.
         let has_replicas =
             nodes.items.iter().any(|node| node.workers.iter().any(|key| key.contains('@')));
         let deployments = if has_replicas { deploy::list(client).await?.items } else { Vec::new() };
-        Ok(Self { deployments, ..Self::new(nodes.index, now_ms(), nodes.items, runs.1) })
+        Ok(Self { deployments, ..Self::new(nodes.index, now_ms(), nodes.items, runs) })
     }
 
     fn new(index: u64, read_ms: u64, mut nodes: Vec<v1::Node>, runs: Vec<v1::Run>) -> Self {
@@ -112,8 +116,8 @@ impl FleetSnapshot {
                     cpus(node.cpu_milli_used),
                     cpus(node.cpu_milli)
                 )));
-                let memory = (node.memory_bytes_used, node.memory_bytes);
-                cells.push(node_cell(format!("{} / {}", bytes(memory.0), bytes(memory.1))));
+                let (used, total) = (bytes(node.memory_bytes_used), bytes(node.memory_bytes));
+                cells.push(node_cell(format!("{used} / {total}")));
                 cells.push(if is_first_row { state_cell(node) } else { Cell::default() });
                 table.row(cells);
             }
@@ -339,6 +343,7 @@ fn device_cell(node: &v1::Node, device: &v1::Device) -> Cell {
         thousandths @ ..1_000 => Cell::new(format!("{label} ({})", gpu_amount(thousandths))),
         _ => Cell::new(label),
     };
+    // `held_by` names a worker; `busy` describes use from outside Runyard.
     match (device.held_by.is_empty(), device.busy.is_empty(), utilization) {
         (false, _, Some(utilization)) if utilization < IDLE_UTILIZATION => {
             allocated_cell(&percent(utilization)).with_tone(Tone::Waiting)

@@ -1,4 +1,4 @@
-//! Formats the diagnosis of a hang.
+//! Formats the diagnosis of a hung attempt: its summary and the stack traces of its ranks.
 
 use runyard_output::{plain, wrap_text};
 use runyard_proto::v1;

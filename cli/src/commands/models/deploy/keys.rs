@@ -82,12 +82,13 @@ pub(super) async fn run(env: &CommandContext, client: &Client, command: KeysComm
 
 async fn add(env: &CommandContext, client: &Client, new: NewKey) -> Result<()> {
     let NewKey { deployment, name, rate, before_deploy } = new;
-    // Only the digest leaves this machine.
+    // A request key is used only as a source of random bytes.
     let key = format!("ryk_{}", RequestKey::generate().digest());
     let request = &v1::AddApiKeyRequest {
         project: client.project.clone(),
         deployment: deployment.clone(),
         name: name.clone(),
+        // The key itself never leaves this machine.
         digest: Digest::of(key.as_bytes()).to_string(),
         rate,
         before_deploy,
@@ -111,10 +112,8 @@ async fn add(env: &CommandContext, client: &Client, new: NewKey) -> Result<()> {
 fn parse_rate(text: &str) -> std::result::Result<v1::RateLimit, String> {
     let rate = text.split_once('/').and_then(|(count, unit)| {
         let requests = count.parse().ok().filter(|count| *count > 0)?;
-        Some(v1::RateLimit {
-            requests,
-            period_ms: PERIODS.iter().find(|(name, _)| *name == unit)?.1,
-        })
+        let &(_, period_ms) = PERIODS.iter().find(|(name, _)| *name == unit)?;
+        Some(v1::RateLimit { requests, period_ms })
     });
     rate.ok_or_else(|| "expected a positive number per s, m, h or d, such as 100/s".to_owned())
 }

@@ -5,7 +5,8 @@ use runyard_proto::v1;
 
 use crate::commands::models::{registry, releases};
 
-/// Says how to withdraw a move that waits, or that no release will close the gap.
+/// If the alias has moved to a version that is not served, returns how to move it back while that
+/// release waits, or a warning if no release is going to serve it.
 pub(super) async fn describe(client: &Client, deployment: &v1::Deployment) -> Option<String> {
     let v1::Deployment { name, model, alias, revisions, serving_revision, .. } = deployment;
     if alias.is_empty() || deployment.rollout.is_some() {
@@ -14,9 +15,11 @@ pub(super) async fn describe(client: &Client, deployment: &v1::Deployment) -> Op
 
     let serving = revisions.iter().find(|revision| revision.number == *serving_revision)?;
     let served = serving.model_version;
-    let registered = registry::fetch_page(client, model, alias, 0).await.ok()?;
+    let registered =
+        registry::fetch_page(client, model, alias, /* before_version */ 0).await.ok()?;
     let target = registered.aliases.iter().find(|entry| entry.name == *alias && !entry.pending)?;
     let version = registered.versions.iter().find(|version| version.version == target.version)?;
+    // Equal tree digests mean the same files, whatever the version numbers.
     if version.root == serving.model_root {
         return None;
     }

@@ -1,4 +1,6 @@
 //! `runyard gate diff`: compares the stored results behind a gate's decision, example by example.
+//!
+//! The baseline is the champion, or the anchor: a fixed version that the gate also compares with.
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
@@ -68,6 +70,7 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
     let mut slices = diff.slices(usize::MAX);
     slices.retain(|slice| columns.contains(&slice.column));
 
+    // Markdown is often posted publicly, so by default it has only the columns that the gate names.
     let slice_columns = record.spec.show.iter().chain(&check.by);
     let slice_columns: Vec<&str> =
         slice_columns.filter_map(|name| find_column(&available, name)).collect();
@@ -186,7 +189,8 @@ async fn read_results(
 
 /// Returns the error for results that could not be read because they have expired, if they have.
 async fn expiry_error(client: &Client, source: &ResultsSource) -> Option<CliError> {
-    let run = client.run(source.task.split_once('/')?.0).await.ok()?;
+    let (run_name, _) = source.task.split_once('/')?;
+    let run = client.run(run_name).await.ok()?;
     let mut outputs =
         run.stages.iter().flat_map(|stage| &stage.tasks).flat_map(|task| &task.outputs);
     let reason = outputs.find(|output| output.root == source.root)?.expired.as_ref()?;

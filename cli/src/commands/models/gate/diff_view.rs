@@ -1,4 +1,5 @@
-//! Prints the examples and slices in which two models differ.
+//! Prints the examples and slices in which two models differ. A slice is all examples with the same
+//! value in one column.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ const VALUE_CHARS_MAX: usize = 60;
 /// Printable view of a diff. Pairs hold the baseline model first, then the candidate.
 pub(super) struct DiffView<'a> {
     pub(super) task: &'a str,
-    /// `champion` or `anchor`.
+    /// The baseline's role: `champion`, or `anchor` for the gate's fixed reference version.
     pub(super) role: &'static str,
     pub(super) labels: [&'a str; 2],
     pub(super) tables: [&'a Rows; 2],
@@ -25,7 +26,7 @@ pub(super) struct DiffView<'a> {
     pub(super) diff: Diff<'a>,
     /// Maximum length of each list.
     pub(super) limit: usize,
-    /// All slices that lost, the largest loss first.
+    /// All slices in which the candidate is worse, the largest loss first.
     pub(super) slices: Vec<SliceChange>,
     pub(super) columns: Vec<String>,
     /// The columns that Markdown shows beside an example. Markdown is often posted to a forge.
@@ -40,7 +41,8 @@ impl DiffView<'_> {
     }
 
     fn id(&self, change: &ExampleChange) -> &str {
-        &self.tables[1].ids()[change.example]
+        let [_, candidate] = self.tables;
+        &candidate.ids()[change.example]
     }
 
     /// Returns both models' cells of an example in the given columns.
@@ -88,12 +90,12 @@ impl DiffView<'_> {
         ];
 
         let mut table = Table::new(titles, "");
-        let is_share = self.diff.is_share();
+        let is_proportion = self.diff.is_share();
         for slice in
             self.slices.iter().filter(|slice| columns.contains(&slice.column)).take(self.limit)
         {
             let name = format!("{} = {}", slice.column, shorten(&slice.value, VALUE_CHARS_MAX));
-            let [before, after, difference] = slice.figures(is_share);
+            let [before, after, difference] = slice.figures(is_proportion);
             table.row([name, slice.examples.to_string(), before, after, difference].map(Cell::new));
         }
         table
@@ -128,6 +130,7 @@ impl DiffView<'_> {
         tables.filter(|table| !table.is_empty()).collect()
     }
 
+    /// Returns the check's metric if it has no value per example, like F1, so that another score is shown.
     fn stands_in_for(&self) -> Option<String> {
         self.diff.is_stand_in().then(|| self.check.metric.clone())
     }
@@ -168,7 +171,7 @@ impl Printable for DiffView<'_> {
                     Cell::new(change),
                     score(example.baseline),
                     score(example.candidate),
-                    Cell::lines(&self.describe(example, &self.columns, true)),
+                    Cell::lines(&self.describe(example, &self.columns, /* is_wide */ true)),
                 ]);
             }
         }

@@ -60,7 +60,7 @@ impl NoteArgs {
 
 pub(super) async fn add(args: AddArgs, env: &CommandContext) -> Result<()> {
     let AddArgs { name, path, alias, notes, selection } = args;
-    let source = DataSource::parse(&path, false, selection)?;
+    let source = DataSource::parse(&path, /* in_place */ false, selection)?;
     let client = env.client().await?;
     let send = async |root: String, origin: &str, check_only: bool| {
         let sent = client.write_slow(|client| {
@@ -80,11 +80,12 @@ pub(super) async fn add(args: AddArgs, env: &CommandContext) -> Result<()> {
         sent.await
     };
 
-    send(String::new(), "", true).await?;
+    // Let the coordinator refuse the request before anything is uploaded.
+    send(/* root */ String::new(), /* origin */ "", /* check_only */ true).await?;
 
     let progress = Progress::new(&env.printer);
     let data = source.prepare(env, &progress).await?;
-    let register = async |root| send(root, &data.origin, false).await;
+    let register = async |root| send(root, &data.origin, /* check_only */ false).await;
     let (response, upload) = data.add(&client, env, &progress, register).await?;
 
     let version = response.version.unwrap_or_default();

@@ -126,6 +126,7 @@ fn render_annotated(
 fn mask_control_chars(text: &str) -> String {
     text.chars()
         .flat_map(|c| {
+            // The escaping function leaves every other character unchanged.
             let is_control =
                 c != '\n' && c != '\t' && !plain(c.encode_utf8(&mut [0; 4])).starts_with(c);
             let width = if is_control { c.len_utf8() } else { 1 };

@@ -1,4 +1,4 @@
-//! Reports where a version 1 file is exposed to a fault that version 2 fixes.
+//! Warns where a pipeline file in format version 1 is exposed to a fault that version 2 fixes.
 
 use runyard_client::{CommandContext, files};
 use runyard_output::plain;
@@ -18,8 +18,8 @@ impl PipelineFile {
         runyard_pipeline::version_1_warnings(&self.name(), &self.text, &read_file)
     }
 
-    /// Prints one line for each warning about version 1, and then `remedy`. They recur in every run
-    /// of the file, so the source lines are left to `validate`.
+    /// Prints one line for each warning about version 1, and then `remedy`. The warnings recur in
+    /// every run of the file, so only `runyard validate` shows their source lines.
     pub(crate) fn print_version_1_warnings(&self, env: &CommandContext, remedy: &str) {
         let warnings = self.version_1_warnings();
         for warning in &warnings {

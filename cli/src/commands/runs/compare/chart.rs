@@ -83,13 +83,14 @@ pub(super) fn draw(curves: &[(String, &MetricCurve)], options: &RenderOptions) -
     let remaining_width = columns.saturating_sub(first_step.len() + 1);
     lines.push(format!("{:margin$} └{}", "", "─".repeat(columns)));
     lines.push(format!("{:margin$}  {first_step} {last_step:>remaining_width$}", ""));
+    let horizontal_bar_dots = 0x36;
     for (index, (label, _)) in curves.iter().enumerate() {
-        lines.push(format!("{:margin$}  {} {label}", "", paint(index, 0x36)));
+        lines.push(format!("{:margin$}  {} {label}", "", paint(index, horizontal_bar_dots)));
     }
     Some(lines.join("\n") + "\n")
 }
 
-/// Returns the dot, of `dots`, for `value` on an axis from `from` to `to`.
+/// Maps `value` to a position in `0..dots` on an axis that runs from `from` to `to`.
 fn scaled(value: f64, from: f64, to: f64, dots: usize) -> usize {
     // Halve the values so that the range between two extremes does not overflow.
     let span = to / 2.0 - from / 2.0;
@@ -104,16 +105,18 @@ struct DotCanvas {
 }
 
 impl DotCanvas {
+    /// Draws a line of the curve with index `curve` between two `(x, y)` dot positions.
     fn line(&mut self, from: (usize, usize), to: (usize, usize), curve: usize) {
         let length = from.0.abs_diff(to.0).max(from.1.abs_diff(to.1)).max(1);
         for i in 0..=length {
             let interpolate =
                 |from: usize, to: usize| (from * (length - i) + to * i + length / 2) / length;
             let (x, y) = (interpolate(from.0, to.0), interpolate(from.1, to.1));
-            let cell = &mut self.cells[y / 4 * self.columns + x / 2];
+            let (dots, owner) = &mut self.cells[y / 4 * self.columns + x / 2];
             // A character has one colour, so it shows one curve.
-            let existing_dots = if cell.1 == curve { cell.0 } else { 0 };
-            *cell = (existing_dots | DOTS[y % 4][x % 2], curve);
+            let existing_dots = if *owner == curve { *dots } else { 0 };
+            *dots = existing_dots | DOTS[y % 4][x % 2];
+            *owner = curve;
         }
     }
 }

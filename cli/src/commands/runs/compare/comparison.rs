@@ -54,7 +54,7 @@ impl RunComparison {
         rows.filter(|(_, values)| include_equal || items.len() == 1 || differs(values)).collect()
     }
 
-    /// Groups the curves of all runs by `group`, which returns their key or their name.
+    /// Groups the curves of all runs by `group`, which returns their metric's name or task-qualified key.
     pub(super) fn curves_by(
         &self,
         group: fn(&MetricCurve) -> &str,

@@ -11,7 +11,7 @@ use super::comparison::{RunComparison, RunCurve};
 
 /// Maximum number of charts unless metrics are named.
 const CHARTS_MAX: usize = 4;
-/// With more runs than this, and than parameters, each run is a row of the parameters' table.
+/// With more runs than both this and the number of parameters, runs are rows instead of columns.
 const RUN_COLUMNS_MAX: usize = 4;
 
 impl Printable for RunComparison {
@@ -26,7 +26,7 @@ impl Printable for RunComparison {
 
     /// Returns one row per run, for CSV.
     fn table(&self, _options: &RenderOptions) -> Table {
-        let params = self.params(true);
+        let params = self.params(/* include_equal */ true);
         let metrics = self.curves_by(|curve| &curve.key);
         let titles = ["run", "label", "state"].into_iter().map(str::to_owned);
         let titles = titles.chain(params.iter().map(|(name, _)| format!("params.{name}")));
@@ -72,7 +72,7 @@ impl RunComparison {
         render: fn(&Table, &RenderOptions) -> String,
     ) -> Vec<String> {
         let mut parts = vec![render(&self.params_table(options), options)];
-        if self.response.items.len() > 1 && self.params(false).is_empty() {
+        if self.response.items.len() > 1 && self.params(/* include_equal */ false).is_empty() {
             parts.push("No parameter differs.\n".into());
         }
         let metrics = self.metrics_table();
@@ -160,7 +160,7 @@ impl RunComparison {
         table
     }
 
-    /// Returns a chart per metric that has a curve, first those with a known direction.
+    /// Returns a chart per metric that has a curve, first those known to be minimized or maximized.
     fn charts(&self, options: &RenderOptions) -> Vec<String> {
         let labels = self.labels();
         let mut metrics = Vec::from_iter(self.curves_by(|curve| &curve.name));

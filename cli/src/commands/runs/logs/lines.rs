@@ -23,7 +23,7 @@ const LINE_MAX: usize = 64 << 10;
 pub(crate) struct LogFormatter {
     prefix: PrefixMode,
     timestamps: bool,
-    needle: Option<String>,
+    grep_text: Option<String>,
     sanitise: bool,
     workers: BTreeMap<String, PartialLine>,
     /// Whether unbuffered output has been printed and did not end in a newline.
@@ -51,7 +51,7 @@ impl LogFormatter {
         Self {
             prefix: PrefixMode::WhenSeveral,
             timestamps: false,
-            needle: None,
+            grep_text: None,
             sanitise: printer.stdout_tty && !printer.raw,
             workers: BTreeMap::new(),
             mid_line: false,
@@ -110,9 +110,9 @@ impl LogFormatter {
         self.prefix = PrefixMode::Always;
     }
 
-    /// Keeps only lines that contain `needle`, if it is given.
-    pub(crate) fn containing(self, needle: Option<String>) -> Self {
-        Self { needle, ..self }
+    /// Keeps only lines that contain `grep_text`, if it is given.
+    pub(crate) fn containing(self, grep_text: Option<String>) -> Self {
+        Self { grep_text, ..self }
     }
 
     /// Processes a record and returns the bytes that are ready to print.
@@ -144,7 +144,13 @@ impl LogFormatter {
             self.end_mid_line(&mut out);
             self.end_line(&record.worker, &mut out);
             let note = format!("… {} of log output dropped here …\n", bytes(record.cut_bytes));
-            self.write(&record.worker, note.as_bytes(), record.at_ms, true, &mut out);
+            self.write(
+                &record.worker,
+                note.as_bytes(),
+                record.at_ms,
+                /* bypass_filter */ true,
+                &mut out,
+            );
         }
 
         self.take_lines(&record.worker, record.at_ms, &mut out);
@@ -166,7 +172,7 @@ impl LogFormatter {
         self.whole_lines
             || self.prefix == PrefixMode::Always
             || self.timestamps
-            || self.needle.is_some()
+            || self.grep_text.is_some()
             || self.workers.len() > 1
     }
 
@@ -190,7 +196,7 @@ impl LogFormatter {
         let (mut rest, at_ms) = (std::mem::take(&mut line.pending), line.at_ms);
         if !rest.is_empty() {
             rest.push(b'\n');
-            self.write(worker, &rest, at_ms, false, out);
+            self.write(worker, &rest, at_ms, /* bypass_filter */ false, out);
         }
     }
 
@@ -221,14 +227,14 @@ impl LogFormatter {
 
         for (index, part) in complete.split_inclusive(|b| *b == b'\n').enumerate() {
             let at_ms = if index == 0 { line_start_ms } else { at_ms };
-            self.write(worker, part, at_ms, false, out);
+            self.write(worker, part, at_ms, /* bypass_filter */ false, out);
         }
     }
 
     fn write(&self, worker: &str, line: &[u8], at_ms: u64, bypass_filter: bool, out: &mut Vec<u8>) {
         if !bypass_filter
-            && let Some(needle) = &self.needle
-            && !String::from_utf8_lossy(line).contains(needle.as_str())
+            && let Some(grep_text) = &self.grep_text
+            && !String::from_utf8_lossy(line).contains(grep_text.as_str())
         {
             return;
         }

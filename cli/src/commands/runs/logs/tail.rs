@@ -16,13 +16,14 @@ pub(crate) struct TailFilter {
 /// The buffered tail of one worker's log.
 #[derive(Debug)]
 struct WorkerTail {
-    /// The last records as they arrived. Once the log has redraws, only the last one.
+    /// The last records as they arrived. Once the log has redrawn a line, as progress bars do, only the
+    /// last record is kept and `screen` supplies the lines.
     records: VecDeque<LogRecord>,
     /// Number of newlines in `records`.
     newlines: usize,
-    /// The last lines after all redraws, each with the offset, time and stream of its record.
+    /// The last lines after all redraws, each tagged with its record's `(offset, at_ms, stderr)`.
     screen: TailScreen<(u64, u64, bool)>,
-    /// The offset and size of the last gap in the log.
+    /// The offset and size of the last gap in the log, where output was dropped.
     gap: Option<(u64, u64)>,
 }
 

@@ -120,7 +120,7 @@ impl Printable for MetricsDiff {
     }
 
     fn names(&self) -> Vec<String> {
-        self.rows.iter().map(|row| row.key.1.clone()).collect()
+        self.rows.iter().map(|DiffRow { key: (_, metric), .. }| metric.clone()).collect()
     }
 
     fn table(&self, _options: &RenderOptions) -> Table {
@@ -140,12 +140,13 @@ impl Printable for MetricsDiff {
             )
         };
         for row in &self.rows {
+            let (task, metric) = &row.key;
             let sign = if row.change().is_some_and(|change| change > 0.0) { "+" } else { "" };
             let change = row.change().map(|change| format!("{sign}{}", number(change)));
             let raw = row.change().map(|change| change.to_string());
             table.row([
-                Cell::new(&row.key.0),
-                Cell::new(&row.key.1),
+                Cell::new(task),
+                Cell::new(metric),
                 value_cell(row.a),
                 value_cell(row.b),
                 Cell::with_raw(change.unwrap_or_default(), raw.unwrap_or_default()),

@@ -22,6 +22,7 @@ pub(super) fn table(usages: &[v1::DeviceUse]) -> Table {
     let mut table = Table::new(columns, "");
     for usage in usages {
         let utilization = usage.utilization_ratio.map(percent).unwrap_or_default();
+        // The parts are the utilization in consecutive slices of the time.
         let utilization = match usage.utilization_parts.as_slice() {
             [] | [_] => utilization,
             parts => format!("{} {utilization}", sparkline::line(parts)),

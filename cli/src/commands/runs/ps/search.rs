@@ -45,14 +45,19 @@ impl SearchArgs {
     }
 
     /// Returns up to `limit` runs, or all of them if `limit` is 0.
-    pub(super) async fn find(&self, client: &Client, all: bool, limit: u32) -> Result<FoundRuns> {
+    pub(super) async fn find(
+        &self,
+        client: &Client,
+        include_finished: bool,
+        limit: u32,
+    ) -> Result<FoundRuns> {
         let mut request = v1::SearchRunsRequest {
             project: client.project.clone(),
             filter: self.filters.join(" and "),
             order_by: split_fields(&self.sort),
             columns: split_fields(&self.columns),
             text: self.search.clone().unwrap_or_default(),
-            active_only: self.active || !all && !self.implies_all(),
+            active_only: self.active || !include_finished && !self.implies_all(),
             mlflow: self.mlflow,
             ..v1::SearchRunsRequest::default()
         };
@@ -189,6 +194,7 @@ fn field_cell(field: &str, text: &str, options: &RenderOptions) -> Cell {
     match (field, text.parse::<u64>()) {
         ("commit", _) => Cell::with_raw(text.get(..8).unwrap_or(text), text),
         ("created", Ok(ms)) => Cell::time(options, ms),
+        // `duration` treats a start time of 0 as unknown, so shift both ends by 1 ms.
         ("age" | "duration", Ok(ms)) => Cell::with_raw(duration(0, 1, ms.saturating_add(1)), ms),
         _ if field.starts_with("metrics.") => {
             let numbers: Vec<String> = text.split(", ").flat_map(str::parse).map(number).collect();

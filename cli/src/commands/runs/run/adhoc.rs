@@ -54,7 +54,8 @@ pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> 
     // An ad hoc command should always run, so disable the cache.
     stage.insert("cache".into(), json!(false));
     let version = source.pipeline_version.unwrap_or(1);
-    // The CLI's own scripts are written for `sh`, whose pipes may end early.
+    // The CLI's own scripts are written for `sh`. Version 2's default shell would fail a pipe whose
+    // reader exits early.
     if source.is_builtin_script && version >= 2 {
         stage.insert("shell".into(), json!("sh"));
     }

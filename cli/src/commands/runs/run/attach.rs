@@ -76,7 +76,7 @@ async fn follow_run(
 
     // Settle the prefixes before the first line, so that all lines have the same layout.
     let initial = client.run(run).await?;
-    formatter.fit_prefixes_to(&initial, None);
+    formatter.fit_prefixes_to(&initial, /* part */ None);
     for stage in initial.stages.iter().filter(|stage| shows_logs && stage.sweep.is_some()) {
         let (run, stage) = (plain(run), plain(&stage.name));
         progress.line(&format!(
@@ -89,7 +89,7 @@ async fn follow_run(
     while let Some(update) = stages.redraw_until(updates.next()).await {
         match update? {
             RunUpdate::Run(current) => {
-                formatter.fit_prefixes_to(&current, None);
+                formatter.fit_prefixes_to(&current, /* part */ None);
                 stages.update(&current);
                 latest = Some(*current);
             }
@@ -106,7 +106,7 @@ async fn follow_run(
     progress.write_stdout(&formatter.finish())?;
     match latest {
         Some(run) if is_finished(&run.state) => Ok(run),
-        _ => client.wait(run, None).await,
+        _ => client.wait(run, /* timeout */ None).await,
     }
 }
 

@@ -63,7 +63,7 @@ pub(crate) fn first_error(failure: &v1::FirstFailure) -> Option<(String, Vec<Str
     (!lines.is_empty()).then(|| (plain(&heading), lines.iter().map(|line| plain(line)).collect()))
 }
 
-/// Returns the tasks that made a stage fail. One trial stands for a sweep.
+/// Returns the tasks that made a stage fail. For a failed sweep, returns only its first failed trial.
 pub(super) fn failed_tasks(stage: &v1::Stage) -> impl Iterator<Item = &v1::Task> {
     let failed = stage.tasks.iter().filter(move |task| match stage.sweep {
         Some(_) => is_failed_sweep(stage) && (task.trial == "failed" || task.state == "error"),

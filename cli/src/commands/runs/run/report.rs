@@ -132,6 +132,7 @@ impl RunReport {
         let cached: Vec<_> = self.tasks().filter(|(_, task)| task.cached).collect();
         let price =
             format_money(&run.cost_micros).map(|price| format!("{price}, ")).unwrap_or_default();
+        // `duration` treats a start time of 0 as unknown, so both ends are shifted by 1 ms.
         let mut out = format!(
             "\n**Cost**: {price}{} of GPU time, {} of CPU time, {} of wall-clock time.\n",
             duration(0, 1, run.device_ms + 1),

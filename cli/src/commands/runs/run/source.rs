@@ -114,8 +114,14 @@ impl RunSourceArgs {
         resources: AdhocResourceArgs,
         script: String,
     ) -> Self {
-        let AdhocResourceArgs { gpus, cpus, memory, python, timeout: limit, pipeline_version } =
-            resources;
+        let AdhocResourceArgs {
+            gpus,
+            cpus,
+            memory,
+            python,
+            timeout: stage_timeout,
+            pipeline_version,
+        } = resources;
         let (name, command) = (Some(name.to_owned()), vec![script]);
         Self {
             name,
@@ -123,7 +129,7 @@ impl RunSourceArgs {
             cpus,
             memory,
             python,
-            stage_timeout: limit,
+            stage_timeout,
             command,
             pipeline_version,
             is_builtin_script: true,
@@ -142,7 +148,8 @@ impl RunSourceArgs {
         };
 
         let only = submission::select_stages(&file.pipeline, self)?;
-        file.report(env, human, &file.findings(&only, Severity::Error))?;
+        let missing_input_severity = Severity::Error;
+        file.report(env, human, &file.findings(&only, missing_input_severity))?;
 
         if self.command.is_empty() {
             let upgrade = file.command_line("validate --upgrade");

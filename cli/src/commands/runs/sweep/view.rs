@@ -15,7 +15,7 @@ use crate::commands::inspect::describe::format_fields;
 
 /// Maximum number of rows in the table of the best so far.
 const IMPROVEMENTS_SHOWN: usize = 8;
-/// The width of the bar of a parameter that explains everything.
+/// The width in columns of the bar for a parameter with 100% importance.
 const BAR_WIDTH: f64 = 20.0;
 
 /// A printable sweep.
@@ -152,6 +152,7 @@ impl SweepView {
 
     /// Returns the titled tables that follow the trials, unless they are empty.
     fn sections(&self, options: &RenderOptions) -> impl Iterator<Item = (&'static str, Table)> {
+        // Confirmation runs repeat the best trial with fresh seeds, so they need no parameter columns.
         let sections = [
             ("Confirmation runs", self.trial_table(&self.sweep.confirmations, &[], options)),
             ("Best so far", self.history(options)),
@@ -242,7 +243,7 @@ impl Printable for SweepView {
     }
 }
 
-/// Returns why a trial has no score. For one that lost at a rung, the status says it all.
+/// Returns why a trial has no score. Empty for one that was stopped early: its status says so.
 fn reason(trial: &v1::Trial) -> &str {
     if trial.stopped_step.is_some() && trial.value.is_some() { "" } else { &trial.reason }
 }

@@ -6,7 +6,7 @@ fn lines() -> LogFormatter {
     LogFormatter {
         prefix: PrefixMode::WhenSeveral,
         timestamps: false,
-        needle: None,
+        grep_text: None,
         sanitise: false,
         workers: BTreeMap::new(),
         mid_line: false,
