@@ -174,7 +174,7 @@ impl Cluster {
     }
 
     /// Kills a process with SIGKILL, so it cannot clean up, as in a power failure. It stays down
-    /// until [`Cluster::start_one`].
+    /// until [`Cluster::start_process`].
     pub fn kill(&mut self, name: &str) -> Result<Option<i32>, ClusterError> {
         let Some(mut supervised) = self.processes.remove(name) else { return Ok(None) };
         let pid = supervised.process.pid();

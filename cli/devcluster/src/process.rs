@@ -18,6 +18,7 @@ pub struct ProcessIdentity {
     /// Start time in clock ticks since boot, from `/proc/PID/stat`.
     pub started: u64,
     /// The ID of the boot that `started` counts from.
+    #[serde(rename = "boot")]
     pub(crate) boot: String,
 }
 

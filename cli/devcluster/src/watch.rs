@@ -27,7 +27,7 @@ impl SupervisedProcess {
     }
 }
 
-/// An event reported by `Cluster::watch`.
+/// An event reported by [`Cluster::restart_crashed`].
 #[derive(Debug)]
 pub enum SupervisorEvent {
     /// The process exited and will be restarted after `pause`.

@@ -112,8 +112,8 @@ fn wait_until_stopped(folders: &[PathBuf], timeout: Duration) {
 
 /// Kills every process whose environment has this worker's `RUNYARD_WORKER` value.
 fn kill_leftover_processes(folder: &Path) {
-    let Some(uid) = folder.file_name() else { return };
-    let worker_variable = format!("RUNYARD_WORKER={}", uid.to_string_lossy());
+    let Some(worker_id) = folder.file_name() else { return };
+    let worker_variable = format!("RUNYARD_WORKER={}", worker_id.to_string_lossy());
 
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else {

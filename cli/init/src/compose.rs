@@ -25,6 +25,7 @@ pub(super) const MOUNT_BYTES: u64 = 20 << 30;
 pub(crate) struct GeneratedPipeline {
     pub(super) text: String,
     pub(super) notes: Vec<String>,
+    /// What the user must fill in or check. Each gap is also a `TODO` comment in the file.
     pub(super) gaps: Vec<PipelineGap>,
     /// The names of the stages that come from `dvc.yaml`.
     pub(super) imported: Vec<String>,
@@ -34,7 +35,8 @@ pub(crate) struct GeneratedPipeline {
 pub(super) fn compose(repository: &Repository, name: &str, root: &Path) -> GeneratedPipeline {
     let mut composer = stages::PipelineComposer::new(repository, name, root);
     composer.write_stages();
-    assemble(composer, repository, name, false)
+    let is_sweep = false;
+    assemble(composer, repository, name, is_sweep)
 }
 
 /// Generates a pipeline file whose only stage is a sweep of `repository.train`.
@@ -46,7 +48,8 @@ pub(super) fn from_wandb(
 ) -> GeneratedPipeline {
     let mut composer = stages::PipelineComposer::new(repository, name, root);
     composer.write_sweep(sweep);
-    assemble(composer, repository, name, true)
+    let is_sweep = true;
+    assemble(composer, repository, name, is_sweep)
 }
 
 /// Puts the header before the generated stages.
@@ -98,7 +101,8 @@ impl PipelineHeader<'_> {
                 "no dependency file was found, so stages use the packages of the node's Python: list them in \
                  requirements.txt and set `defaults: { python: requirements.txt }`",
             );
-            gaps.push(PipelineGap::new(None, message));
+            let stage = None;
+            gaps.push(PipelineGap::new(stage, message));
         }
 
         let mut text = format!(
@@ -109,7 +113,8 @@ impl PipelineHeader<'_> {
         );
         if !gaps.is_empty() {
             text.push('\n');
-            text.extend(gaps.iter().map(|gap| gap.comment(0)));
+            let indent = 0;
+            text.extend(gaps.iter().map(|gap| gap.comment(indent)));
         }
         if self.has_triggers {
             text.push_str(&triggers::block(self.repository, self.uploads, self.params));

@@ -84,9 +84,11 @@ impl DvcProject {
         let mut scope = VariableScope::new(root, style);
         if let Some(params) = resolve(folder, "params.yaml").filter(|path| root.join(path).exists())
         {
-            scope.load_file(&params, None)?;
+            let selected_keys = None;
+            scope.load_file(&params, selected_keys)?;
         }
-        scope.load_vars(folder, document.field("vars"), true)?;
+        let is_global = true;
+        scope.load_vars(folder, document.field("vars"), is_global)?;
 
         for (name, definition) in definitions {
             let remaining_stages = STAGES_MAX.saturating_sub(self.stages.len());
@@ -98,7 +100,8 @@ impl DvcProject {
             }
         }
 
-        // Types and `dvc.lock` only refine the outputs, so errors in them lose no stage.
+        // Types and `dvc.lock` only refine the outputs, so errors in them are ignored, and need no
+        // label (the argument of `as_map` and `as_list`).
         for (_, artifact) in document.field("artifacts").as_map("").unwrap_or_default() {
             let text = |key| scope.interpolate(&artifact.field(key).scalar()?).ok();
             let path = text("path").and_then(|path| resolve(folder, &path));

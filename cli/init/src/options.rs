@@ -39,8 +39,10 @@ pub(super) fn options(text: &str) -> Vec<ScriptOption> {
     for call in calls(text) {
         let option = match call.method() {
             "add_argument" => parse_argparse_option(&call),
-            "option" if is_click(&call) => parse_click_option(&call, false),
-            "argument" if is_click(&call) => parse_click_option(&call, true),
+            method @ ("option" | "argument") if is_click(&call) => {
+                let is_positional = method == "argument";
+                parse_click_option(&call, is_positional)
+            }
             _ => None,
         };
         let Some(option) = option else { continue };
@@ -106,11 +108,8 @@ fn parse_click_option(call: &PyCall, is_positional: bool) -> Option<ScriptOption
     }
 
     let is_switch = is_flag_pair || call.keyword("is_flag") == Some(&PyValue::Bool(true));
-    if is_positional {
-        build_option(call, None, bare_name, false, true)
-    } else {
-        build_option(call, flag, bare_name, is_switch, false)
-    }
+    let flag = if is_positional { None } else { flag };
+    build_option(call, flag, bare_name, is_switch && !is_positional, is_positional)
 }
 
 fn build_option(

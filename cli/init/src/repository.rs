@@ -118,7 +118,18 @@ impl Repository {
         };
 
         let finder = ScriptFinder::new(root, &self.files, &self.environment);
-        self.train = Some(Script::read(&finder, path, text, String::new(), None, &[], false));
+        // The sweep supplies the command, so only the script's source matters.
+        let (launch_command, subcommand) = (String::new(), None);
+        let (arguments, is_example) = ([], false);
+        self.train = Some(Script::read(
+            &finder,
+            path,
+            text,
+            launch_command,
+            subcommand,
+            &arguments,
+            is_example,
+        ));
         self.find_data(root);
     }
 

@@ -19,6 +19,10 @@ pub(super) enum OptionRole {
     Value,
 }
 
+/// The values of the `writes_model` argument of [`role`].
+pub(super) const WRITES_MODEL: bool = true;
+pub(super) const WRITES_NO_MODEL: bool = false;
+
 /// Classifies an option. `writes_model` is true for the script that produces the model.
 pub(super) fn role(option: &ScriptOption, writes_model: bool) -> OptionRole {
     let name = option.name.replace('_', "-");

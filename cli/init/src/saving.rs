@@ -202,7 +202,8 @@ impl ScriptCalls {
             call.name == "torch.load" && file.is_some() && self.first_path(call, "f") == file
         });
 
-        let folder = file.as_deref().and_then(|file| Some(file.rsplit_once('/')?.0));
+        let folder =
+            file.as_deref().and_then(|file| file.rsplit_once('/')).map(|(folder, _)| folder);
         Some(CheckpointUse {
             folder: folder.map(str::to_owned),
             resumes: loads_saved_file && self.checks_for_checkpoint(file.as_deref()),

@@ -46,6 +46,7 @@ impl Table {
     ) -> ColumnDescription {
         let metric = &self.metrics[name];
         let counted_examples = || {
+            // An example is "asked" if its file has the metric.
             (0..self.len()).filter(|example| metric.is_asked(*example) && !self.dropped[*example])
         };
         let examples = counted_examples().count();
@@ -55,6 +56,7 @@ impl Table {
         };
         let finite_examples: Vec<usize> = counted_examples().filter(has_value).collect();
 
+        // The minimum detectable effect (MDE) of a comparison on these examples.
         let detectable = if metric.binary {
             let measured = pair.and_then(|pair| pair.discordance.get(name).copied());
             let discordance = measured.unwrap_or(ASSUMED_DISCORDANCE);

@@ -6,8 +6,8 @@
 //! them) and numbers outside the range of a double are accepted and passed on, so that the consumer
 //! can report them.
 //!
-//! A worker's sealed series has the same form. The agent adds lines to it for TensorBoard and MLflow
-//! points and for GPU samples, and those carry their own time.
+//! The metric series that is stored when a worker ends has the same form. The agent adds lines to it
+//! for TensorBoard and MLflow points and for GPU samples, and those carry their own time.
 
 use serde_json::{Map, Value};
 

@@ -85,7 +85,8 @@ pub(crate) fn score(
     weights: Option<&[f64]>,
 ) -> Result<SetScore, SetMetricError> {
     if !examples.iter().all(|&example| is_complete(metric, predictions, example)) {
-        // The absence of a whole column is the more useful message.
+        // The absence of a whole column is the more useful message. Scoring no examples checks only
+        // the columns.
         return Err(match score(metric, predictions, &[], None) {
             Err(unsuitable @ SetMetricError::Unsuitable(_)) => unsuitable,
             _ => unsuitable("some examples lack a ground truth or a prediction; fill them in"),
@@ -146,6 +147,7 @@ pub(crate) fn applicable(predictions: &Predictions) -> Vec<&'static str> {
         names.extend(["rmse", "r2"]);
     }
 
+    // Scoring no examples checks only that the columns suit the metric.
     names.retain(|name| {
         SetMetric::parse(name).is_some_and(|metric| {
             !matches!(score(&metric, predictions, &[], None), Err(SetMetricError::Unsuitable(_)))

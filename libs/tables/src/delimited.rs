@@ -10,7 +10,7 @@ use crate::profile::{ColumnChoice, ColumnProfile, TableProfile};
 use crate::text::{ROW_BYTES_MAX, is_timestamp};
 
 /// A last row that is appended to every file. The parser lets an unclosed quote swallow the rest of
-/// its input, so this row is missing exactly if the file has one.
+/// its input, so this row is missing exactly if the file has an unclosed quote.
 const END_ROW: &[u8] = b"\0end";
 
 /// The spellings of a null value, as pandas, R, spreadsheets and databases write them.

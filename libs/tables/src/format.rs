@@ -20,7 +20,8 @@ impl TableFormat {
     pub fn of_path(path: &str) -> Option<Self> {
         let path = path.to_ascii_lowercase();
         let uncompressed = path.strip_suffix(".gz").unwrap_or(&path);
-        match uncompressed.rsplit_once('.')?.1 {
+        let (_, extension) = uncompressed.rsplit_once('.')?;
+        match extension {
             "csv" => Some(Self::Csv),
             "tsv" => Some(Self::Tsv),
             "jsonl" | "ndjson" => Some(Self::JsonLines),
@@ -44,6 +45,7 @@ impl TableFormat {
         choice: ColumnChoice<'_>,
     ) -> Result<TableProfile, TableError> {
         match self {
+            // Without a delimiter, the reader detects one from the first row.
             Self::Csv => delimited::read(text::open(path)?, None, choice),
             Self::Tsv => delimited::read(text::open(path)?, Some(b'\t'), choice),
             Self::JsonLines => json_lines::read(text::open(path)?, choice),

@@ -40,14 +40,15 @@ fn read_file(file: File, choice: ColumnChoice<'_>) -> Result<TableProfile, Table
     let rows = u64::try_from(metadata.num_rows()).unwrap_or(0);
     let mut table = TableProfile { rows, ..TableProfile::default() };
 
-    // A field is null exactly if its first leaf says so.
+    // The definition levels of a field's first leaf column suffice to tell where the field is null.
     let mut first_leaves: Vec<usize> = (0..schema.num_columns()).collect();
     first_leaves.dedup_by_key(|leaf| schema.get_column_root_idx(*leaf));
     for leaf in first_leaves {
         let field = schema.get_column_root(leaf);
         let index = table.add_column(field.name())?;
         let column = &mut table.columns[index];
-        column.types.extend(column_type(field).map(|kind| (kind, None)));
+        let example_value = None;
+        column.types.extend(column_type(field).map(|kind| (kind, example_value)));
 
         if matches!(choice, ColumnChoice::Named(names) if names.contains(field.name())) {
             let mut scan = ColumnScan { column, field, leaf: schema.column(leaf), rows: 0 };

@@ -50,7 +50,8 @@ pub(crate) struct ColumnProfile {
     pub(crate) name: String,
     /// The number of values that are not null.
     pub(crate) values: u64,
-    /// The types that occur, each with its first value and position. A schema has no such example.
+    /// The types that occur, each with its first value and position. A type that comes from a
+    /// Parquet schema has no example.
     pub(crate) types: BTreeMap<ColumnType, Option<(String, u64)>>,
     /// The smallest and the largest number, with their positions: a line, or in Parquet a row.
     pub(crate) min: Option<(f64, u64)>,

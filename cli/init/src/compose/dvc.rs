@@ -47,13 +47,10 @@ pub(crate) fn compose(
             // The error is in no single stage; for example, the file is too large.
             let reason = errors().next().map_or("", |error| error.message.as_str());
             let problems = vec![format!("dvc.yaml was not imported: {reason}")];
-            return render(
-                &DvcProject { problems, ..DvcProject::default() },
-                repository,
-                name,
-                &[],
-            )
-            .0;
+            let empty_project = DvcProject { problems, ..DvcProject::default() };
+            let no_stages = [];
+            let (pipeline, _) = render(&empty_project, repository, name, &no_stages);
+            return pipeline;
         }
     }
 }
@@ -73,6 +70,7 @@ fn render(
         }
     }
 
+    // A gap is a `TODO` for the user. These concern the whole pipeline, so they name no stage.
     let mut gaps: Vec<PipelineGap> = project
         .problems
         .iter()

@@ -17,7 +17,7 @@ use crate::gap::PipelineGap;
 use crate::options::ScriptOption;
 use crate::python::PyValue;
 use crate::repository::{CodeIndex, Repository, Script, is_within};
-use crate::role::{OptionRole, role};
+use crate::role::{OptionRole, WRITES_MODEL, WRITES_NO_MODEL, role};
 
 /// Accumulates the generated stages, parameters and notes.
 pub(super) struct PipelineComposer<'a> {
@@ -29,7 +29,7 @@ pub(super) struct PipelineComposer<'a> {
     uploads: BTreeSet<String>,
     text: String,
     notes: Vec<String>,
-    /// The gaps that belong to no stage.
+    /// The gaps (`TODO` comments for the user) that belong to no stage.
     pub(super) pipeline_gaps: Vec<PipelineGap>,
     pub(super) stage_gaps: Vec<PipelineGap>,
     /// The name of the stage that is being written.
@@ -48,6 +48,11 @@ pub(super) struct PipelineComposer<'a> {
     /// Whether the current stage is being written commented out.
     is_commented_out: bool,
 }
+
+/// The indentation of a stage's name in the pipeline file.
+const STAGE_INDENT: usize = 2;
+/// The indentation of a stage's keys.
+const KEY_INDENT: usize = 4;
 
 /// The output directory for a model that has no directory of its own.
 const DEFAULT_MODEL_DIR: &str = "out";
@@ -214,8 +219,11 @@ impl<'a> PipelineComposer<'a> {
         } else {
             format!("mkdir -p {} && ", folders.into_iter().collect::<Vec<_>>().join(" "))
         };
-        let mut line = self.build_command(script, false);
-        for option in script.options.iter().filter(|option| role(option, true) == OptionRole::Out) {
+        let mut line = self.build_command(script, WRITES_NO_MODEL);
+        // Classified as for training, an option such as `--model-dir` counts as an output too.
+        for option in
+            script.options.iter().filter(|option| role(option, WRITES_MODEL) == OptionRole::Out)
+        {
             if option.has_documented_value
                 && let Some(PyValue::Text(path)) = &option.default
             {
@@ -248,7 +256,7 @@ impl<'a> PipelineComposer<'a> {
         self.stage = "eval";
         self.write_line("");
         self.add_gap(
-            2,
+            STAGE_INDENT,
             &format!(
                 "{} needs the model: declare its path under `outputs:` of `train`, check how the command \
                  receives it, then uncomment the stage `eval`",

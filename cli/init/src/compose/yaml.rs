@@ -129,7 +129,7 @@ pub(super) fn unique(name: &str, taken_names: &mut BTreeSet<String>) -> String {
     names.find(|name| taken_names.insert(variable_suffix(name))).unwrap_or_default()
 }
 
-/// Derives a `unique` name from a path.
+/// Derives a name from a path, and makes it unique with [`claim_unique_name`].
 pub(super) fn allocate_unique_name(path: &str, taken_names: &mut BTreeSet<String>) -> String {
     unique(&name_from_path(path), taken_names)
 }

@@ -67,7 +67,8 @@ impl LoopItems<'_, '_> {
                     variable.value
                 }
                 None => {
-                    let parts = self.scope.split_template(text, false)?;
+                    let is_command = false;
+                    let parts = self.scope.split_template(text, is_command)?;
                     self.keys.extend(parts.iter().filter_map(|part| match part {
                         CommandPart::Variable(variable) => Some(variable.key.clone()),
                         CommandPart::Text(_) => None,

@@ -67,7 +67,8 @@ impl DvcStage {
             .ok_or_else(|| format!("its `wdir`, `{wdir}`, is outside the repository"))?;
 
         let mut scope = scope.clone();
-        scope.load_vars(&stage.folder, definition.field("vars"), false)?;
+        let is_global = false;
+        scope.load_vars(&stage.folder, definition.field("vars"), is_global)?;
         stage.read_commands(&scope, definition)?;
 
         for entry in list_field(definition, "deps")? {
@@ -123,7 +124,8 @@ impl DvcStage {
             let is_string = !matches!(definition.field("cmd"), DvcValue::List(_));
             let lines = if is_string { text.lines().collect() } else { vec![text.trim_end()] };
             for line in lines.into_iter().filter(|line| !line.trim().is_empty()) {
-                let parts = scope.split_template(line, true)?;
+                let is_command = true;
+                let parts = scope.split_template(line, is_command)?;
                 bytes += parts.iter().map(|part| part.literal().len() + 1).sum::<usize>();
                 if bytes > TEXT_BYTES_MAX {
                     return Err("`cmd` is longer than 64 KiB".into());
@@ -218,7 +220,8 @@ impl DvcStage {
         key: &str,
     ) -> Result<String, String> {
         let text = value.scalar().ok_or_else(|| format!("a value of `{key}` is not a string"))?;
-        let parts = scope.split_template(&text, false)?;
+        let is_command = false;
+        let parts = scope.split_template(&text, is_command)?;
         for part in &parts {
             match part {
                 // An empty variable would give a path such as `None`.

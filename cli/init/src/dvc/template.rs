@@ -107,7 +107,7 @@ impl<'a> VariableScope<'a> {
         &mut self,
         folder: &str,
         vars: &DvcValue,
-        shared: bool,
+        is_global: bool,
     ) -> Result<(), String> {
         let vars = vars.as_list("`vars`")?;
         if vars.len() > VARS_MAX {
@@ -126,7 +126,7 @@ impl<'a> VariableScope<'a> {
                 self.sources.push(VariableSource {
                     values: Rc::new(entry.clone()),
                     file: None,
-                    shared,
+                    shared: is_global,
                 });
             }
         }
@@ -136,8 +136,12 @@ impl<'a> VariableScope<'a> {
     /// Looks up a dotted key. Maps from several sources are merged.
     fn lookup(&self, key: &str) -> Result<DvcVariable, String> {
         let find = |values: &DvcValue| key.split('.').try_fold(values, DvcValue::get).cloned();
-        let variable =
-            |value, file, shared| DvcVariable { key: key.to_owned(), file, shared, value };
+        let variable = |value, file, is_global| DvcVariable {
+            key: key.to_owned(),
+            file,
+            shared: is_global,
+            value,
+        };
         if let Some(value) = find(&self.iteration) {
             return Ok(variable(value, None, false));
         }

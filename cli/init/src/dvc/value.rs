@@ -120,7 +120,7 @@ impl DvcValue {
         })
     }
 
-    /// Like `scalar`, but `Null` is `None`, as Python prints it.
+    /// Like `scalar`, but `Null` becomes the text `None`, as Python prints it.
     pub(super) fn scalar_or_none(&self) -> Option<String> {
         if *self == Self::Null { Some("None".into()) } else { self.scalar() }
     }

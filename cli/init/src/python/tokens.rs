@@ -18,7 +18,8 @@ pub(super) fn tokens(text: &str) -> Vec<PyToken> {
         match c {
             '#' => position += chars[position..].iter().take_while(|c| **c != '\n').count(),
             '\'' | '"' => {
-                let (text, next) = read_string(&chars, position, false);
+                let is_raw = false;
+                let (text, next) = read_string(&chars, position, is_raw);
                 tokens.push(PyToken::Text(text));
                 position = next;
             }

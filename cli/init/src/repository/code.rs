@@ -1,6 +1,7 @@
-//! Computes `code:` patterns. A file that is missing from them causes stale cache hits, so they list
-//! the whole snapshot except what a stage surely does not use: the scripts of other stages that
-//! nothing refers to, and the files of tools such as git.
+//! Computes a stage's `code:` patterns, which select the files in its cache key. A file that is
+//! missing from them causes stale cache hits, so they list the whole snapshot except what a stage
+//! surely does not use: the scripts of other stages that nothing refers to, and the files of tools
+//! such as git.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

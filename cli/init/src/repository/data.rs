@@ -8,7 +8,7 @@ use super::files::folder_of;
 use super::{DataPath, MissingData, Repository};
 use crate::paths::is_relative;
 use crate::python::PyValue;
-use crate::role::{OptionRole, is_path_option, role};
+use crate::role::{OptionRole, WRITES_NO_MODEL, is_path_option, role};
 
 /// Directory names that never count as data, whether or not git ignores them.
 const NON_DATA_NAMES: &[&str] = &[
@@ -151,7 +151,7 @@ pub(super) fn find_missing(root: &Path, repository: &Repository) -> Vec<MissingD
 
     for script in [&repository.train, &repository.eval].into_iter().flatten() {
         let defaults = script.options.iter().filter_map(|option| match &option.default {
-            Some(PyValue::Text(path)) if role(option, false) == OptionRole::Data => {
+            Some(PyValue::Text(path)) if role(option, WRITES_NO_MODEL) == OptionRole::Data => {
                 Some((path, is_path_option(option)))
             }
             _ => None,

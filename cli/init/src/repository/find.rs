@@ -157,6 +157,7 @@ impl<'a> ScriptFinder<'a> {
                 continue;
             };
             let depth = path.matches('/').count();
+            // An inexact name ranks below every exact one, however deep that lies.
             candidates.push((if exact_rank.is_some() { depth } else { depth + 100 }, rank, path));
         }
         // On a tie, prefer `src/`, where most repositories keep their sources.
@@ -339,7 +340,8 @@ fn is_library(text: &str) -> bool {
 /// Returns whether a file only assigns values, as a configuration in Python does. A file with the
 /// exact name of a script, such as `train.py`, may do its work in assignments such as `x = f()`.
 fn is_settings(text: &str, has_script_name: bool) -> bool {
-    top_level_statements(text) == (false, false) && (!has_script_name || calls(text).is_empty())
+    let (has_definitions, has_effects) = top_level_statements(text);
+    !has_definitions && !has_effects && (!has_script_name || calls(text).is_empty())
 }
 
 /// Returns whether a file has top-level definitions, and whether it has statements that act.

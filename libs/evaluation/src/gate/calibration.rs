@@ -166,6 +166,7 @@ fn the_simulation_detects_a_method_that_passes_too_often() {
 fn wrong_passes_stay_at_the_level_at_every_size() {
     let runs = if cfg!(debug_assertions) { 400 } else { 4000 };
     let (table, excessive) = measure(&promised_cases(), &SIZES, runs);
-    println!("{table}{}", measure(&textbook_cases(), &SIZES, runs).0);
+    let (textbook_table, _) = measure(&textbook_cases(), &SIZES, runs);
+    println!("{table}{textbook_table}");
     assert!(excessive.is_empty(), "{excessive:#?}");
 }

@@ -27,9 +27,9 @@ const CELL_CHARS_MAX: usize = 80;
 pub struct ChangeSummary {
     /// The changes of each per-example score that the checks use.
     pub scores: Vec<ScoreChanges>,
-    /// The columns of `show` that the results have.
+    /// The columns listed in the gate's `show:` that the results have.
     pub columns: Vec<String>,
-    /// The columns of `show` that the results lack.
+    /// The columns listed in the gate's `show:` that the results lack.
     pub unknown_columns: Vec<String>,
 }
 
@@ -71,7 +71,8 @@ pub struct WorseExample {
 pub(crate) fn summarize(input: &GateInput<'_>) -> Option<ChangeSummary> {
     let spec = input.spec;
     let Against::Model(champion) = input.champion else { return None };
-    let (candidate, baseline) = join(input.candidate, champion, spec.stored).ok()?;
+    let allows_stored_results = spec.stored;
+    let (candidate, baseline) = join(input.candidate, champion, allows_stored_results).ok()?;
 
     let names_columns = !spec.show.is_empty() || spec.checks.iter().any(|check| check.by.is_some());
     let mut value_counts = if names_columns { sample_columns(candidate) } else { BTreeMap::new() };

@@ -11,6 +11,8 @@ use super::spec::{CheckSpec, IfNone};
 use super::verdict::Verdict;
 use crate::results::{Results, Table};
 
+/// The `slice` argument for a condition that covers all examples.
+const NO_SLICE: Option<&str> = None;
 /// Maximum number of slices per check. More than this suggests that `by` names the wrong column.
 const SLICES_MAX: usize = 200;
 
@@ -26,6 +28,7 @@ pub(crate) fn evaluate_check(input: &GateInput<'_>, check: &CheckSpec) -> Vec<Co
     let Some(margin) = check.margin else {
         return records;
     };
+    // With `if-none: absolute`, only `min` and `max` decide while there is no champion.
     let skips_champion =
         input.spec.if_none == IfNone::Absolute && *input.champion == Against::Nothing;
     if !skips_champion {
@@ -55,8 +58,10 @@ fn evaluate_bound(condition: &ConditionSpec<'_>, candidate: &Side) -> Vec<Condit
         Ok(Results::Rows(table)) => evaluate_per_slice(condition, table, None),
         Err(reason) => {
             vec![
-                condition
-                    .cannot_test_record(None, format!("results of {}: {reason}", candidate.label)),
+                condition.cannot_test_record(
+                    NO_SLICE,
+                    format!("results of {}: {reason}", candidate.label),
+                ),
             ]
         }
     }
@@ -68,22 +73,23 @@ fn evaluate_margin(
     against: &Against,
     role: &'static str,
 ) -> Vec<ConditionRecord> {
-    let baseline = match against {
-        Against::Model(side) => side,
-        Against::Broken(reason) => {
-            return vec![
-                condition
-                    .cannot_test_record(None, format!("the {role} was not evaluated: {reason}")),
-            ];
-        }
-        Against::Nothing => {
-            let reason = format!(
-                "there is no {role} to compare with; set `if-none: absolute` to check \
+    let baseline =
+        match against {
+            Against::Model(side) => side,
+            Against::Broken(reason) => {
+                return vec![condition.cannot_test_record(
+                    NO_SLICE,
+                    format!("the {role} was not evaluated: {reason}"),
+                )];
+            }
+            Against::Nothing => {
+                let reason = format!(
+                    "there is no {role} to compare with; set `if-none: absolute` to check \
                  only the bounds"
-            );
-            return vec![condition.cannot_test_record(None, reason)];
-        }
-    };
+                );
+                return vec![condition.cannot_test_record(NO_SLICE, reason)];
+            }
+        };
 
     if !baseline.model.is_empty() && input.candidate.model == baseline.model {
         // Identical models pass without a test: random noise could make them look different, and no
@@ -92,15 +98,16 @@ fn evaluate_margin(
             format!("the candidate is byte-identical to the {role}, so it cannot be worse");
         return vec![ConditionRecord {
             verdict: Verdict::Pass,
-            ..condition.cannot_test_record(None, reason)
+            ..condition.cannot_test_record(NO_SLICE, reason)
         }];
     }
 
-    match join(input.candidate, baseline, input.spec.stored) {
+    let allows_stored_results = input.spec.stored;
+    match join(input.candidate, baseline, allows_stored_results) {
         Ok((candidate_table, baseline_table)) => {
             evaluate_per_slice(condition, candidate_table, Some((baseline_table, role)))
         }
-        Err(reason) => vec![condition.cannot_test_record(None, reason)],
+        Err(reason) => vec![condition.cannot_test_record(NO_SLICE, reason)],
     }
 }
 
@@ -122,14 +129,14 @@ fn evaluate_per_slice(
 
         let Some(by) = &condition.check.by else {
             let examples: Vec<usize> = (0..table.len()).collect();
-            return Ok(vec![condition.evaluate_on_rows(&evidence, &examples, None)]);
+            return Ok(vec![condition.evaluate_on_rows(&evidence, &examples, NO_SLICE)]);
         };
         let slices = slices(&evidence, by)?.into_iter();
         Ok(slices
             .map(|(value, examples)| condition.evaluate_on_rows(&evidence, &examples, Some(&value)))
             .collect())
     };
-    evaluate().unwrap_or_else(|reason| vec![condition.cannot_test_record(None, reason)])
+    evaluate().unwrap_or_else(|reason| vec![condition.cannot_test_record(NO_SLICE, reason)])
 }
 
 /// Groups the examples that have the metric by their value of the column `by`.

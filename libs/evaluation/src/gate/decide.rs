@@ -167,6 +167,7 @@ fn correct_for_multiplicity(input: &GateInput<'_>, checks: &mut [CheckRecord], f
         .filter(|(condition, _)| condition.p_fail.is_some())
         .collect();
 
+    // `p_fail` is the p-value for the null hypothesis that the condition holds.
     let p_values: Vec<f64> =
         conditions.iter().filter_map(|(condition, _)| condition.p_fail).collect();
     let (adjusted, name) = match input.spec.correct {
@@ -225,12 +226,13 @@ fn overall_verdict(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
 /// Returns a note if the champion's results come from a different evaluation than the candidate's
 /// and the gate allows that.
 fn different_evaluation_note(input: &GateInput<'_>) -> Option<String> {
-    if !input.spec.stored {
+    let allows_stored_results = input.spec.stored;
+    if !allows_stored_results {
         return None;
     }
     let champion = results_of(input.champion)?;
-    // Results that cannot be joined were not compared, so they need no note.
-    join(input.candidate, champion, true).ok()?;
+    // Results that are not comparable were not compared, so they need no note.
+    join(input.candidate, champion, allows_stored_results).ok()?;
 
     let (candidate_record, champion_record) = (side_record(input.candidate), side_record(champion));
     let difference = if candidate_record.evaluation_key != champion_record.evaluation_key {

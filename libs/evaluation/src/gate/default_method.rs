@@ -1,5 +1,8 @@
 //! Selects an interval method from a condition's data. Every choice here is covered by the
 //! calibration test.
+//!
+//! An example's *influence* is its contribution to the estimate's error. A *step* is how far one
+//! changed example can move the estimate, and a *share* is a proportion between 0 and 1.
 
 use std::collections::BTreeSet;
 
@@ -67,7 +70,8 @@ fn share_estimator(values: &Values, is_iid: bool, design: Design) -> Estimator {
         return Estimator::Newcombe(counts);
     }
 
-    let step = clustered_step(step, &influence, &design.mean(baseline).1, &design);
+    let (_, baseline_influence) = design.mean(baseline);
+    let step = clustered_step(step, &influence, &baseline_influence, &design);
     let score = ScoreInterval::new(estimate, &spread, &design).allow_step(step);
     Estimator::Score(score.within(-1.0, 1.0), "paired-score/1")
 }
@@ -89,12 +93,13 @@ fn mean_estimator(values: &Values, design: &Design) -> Estimator {
     let jump =
         if is_mostly_tied(&tested_values) { largest_jump(values, &tested_values) } else { 0.0 };
     if jump > 0.0 {
-        let baseline_influence =
-            design.mean(values.baseline.as_ref().unwrap_or(&values.candidate)).1;
+        let (_, baseline_influence) =
+            design.mean(values.baseline.as_ref().unwrap_or(&values.candidate));
         let step = clustered_step(jump / design.examples, &influence, &baseline_influence, design);
         score = score.allow_step(step);
     }
-    score_estimator(score, "skew-t/1", true)
+    let trusts_zero_width = true;
+    score_estimator(score, "skew-t/1", trusts_zero_width)
 }
 
 /// Returns whether more than half of the values are equal. The variance then rests on the few
@@ -151,7 +156,8 @@ fn quantile_estimator(values: &Values, q: f64, is_iid: bool, design: &Design) ->
         )),
         None => {
             let name = if is_iid { "order-statistics/1" } else { "woodruff/1" };
-            Estimator::Quantile(Quantile::of(&values.candidate, q, design).0, name)
+            let (quantile, _) = Quantile::of(&values.candidate, q, design);
+            Estimator::Quantile(quantile, name)
         }
     }
 }

@@ -59,7 +59,8 @@ pub(super) struct Scores<'a> {
 }
 
 impl<'a> Scores<'a> {
-    /// Returns `None` if the example is left out, and `Some(None)` if it has no answer.
+    /// Returns `None` if the example was dropped, has no finite score or is not "asked" (its file
+    /// lacks the metric). Returns `Some(None)` if the model gave no answer.
     fn get(&self, example: usize) -> Option<Option<f64>> {
         let value = self.metric.values[example];
         if self.table.dropped[example] || !self.metric.is_asked(example) {
@@ -173,7 +174,9 @@ impl<'a> Diff<'a> {
         let sizes = (0..self.candidate.table.len()).filter_map(size);
         let mut sizes: Vec<(f64, usize)> = sizes.filter(|(size, _)| *size > 0.0).collect();
 
-        let order = |a: &(f64, usize), b: &(f64, usize)| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1));
+        let order = |(size_a, example_a): &(f64, usize), (size_b, example_b): &(f64, usize)| {
+            size_b.total_cmp(size_a).then(example_a.cmp(example_b))
+        };
         if limit < sizes.len() {
             sizes.select_nth_unstable_by(limit, order);
             sizes.truncate(limit);

@@ -51,7 +51,7 @@ impl Diff<'_> {
         self.slices_of(&sample_columns(self.candidate.table), limit)
     }
 
-    /// Like [`Diff::slices`], for the given result of [`sample_columns`].
+    /// Like [`Diff::slices`], for the given result of [`sampled_value_counts`].
     pub(super) fn slices_of(
         &self,
         columns: &BTreeMap<String, usize>,

@@ -7,12 +7,13 @@ use runyard_types::SetMetric;
 use crate::results::{ErrorRows, Table, format_first_five_ids, quote_cell};
 use crate::stats::clopper_pearson;
 
-/// The level at which a part of the examples is taken to have too many error rows.
+/// The significance level of the test that a slice or class has too many error rows.
 const LEVEL: f64 = 0.05;
 
-/// Applies the limit to all of the candidate's rows. `examples`, which may be a small slice, and
-/// each of their classes must not exceed it significantly. Weights and targets come from
-/// `reference`, the baseline's results if there are any, because error rows may lack them.
+/// Fails if the share of error rows in the candidate's `table` exceeds the configured limit, or if
+/// the share in `examples` (which may be a small slice) or in one of their classes exceeds it
+/// significantly. Weights and targets come from `reference`, the baseline's results if there are
+/// any, because error rows may lack them.
 pub(super) fn reject_excess_drops(
     table: &Table,
     reference: &Table,

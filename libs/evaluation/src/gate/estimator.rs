@@ -31,8 +31,8 @@ pub(crate) enum Estimator {
     /// A quantile, with the method's name for the record.
     Quantile(Quantile, &'static str),
     QuantileDifference(QuantileDifference),
-    /// A bootstrap interval, which is too narrow for small or skewed samples, widened to
-    /// `narrowest`.
+    /// A bootstrap interval. It is too narrow for small or skewed samples, so it is widened to
+    /// contain the interval of `narrowest`, the default method.
     Bootstrap {
         bootstrap: Bootstrap,
         accelerated: bool,

@@ -98,10 +98,11 @@ impl ConditionSpec<'_> {
         };
         let (verdict, negation) = if holds { (Verdict::Pass, "") } else { (Verdict::Fail, "not ") };
         let comparison = if self.kind == ConditionKind::Min { "at least" } else { "at most" };
+        let is_share = false;
         let reason = format!(
             "{} is {negation}{comparison} {} (no interval: no per-example rows)",
-            format::value(value, false),
-            format::value(self.bound, false)
+            format::value(value, is_share),
+            format::value(self.bound, is_share)
         );
 
         ConditionRecord {

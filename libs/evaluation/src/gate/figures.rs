@@ -30,8 +30,14 @@ pub(super) fn values(stat: Stat, sample: &ConditionSample) -> (f64, Option<f64>)
 
     let design = sample.design();
     let statistic = |values: &[f64]| match stat {
-        Stat::Quantile(q) => Quantile::of(values, q, &design).0.estimate,
-        Stat::Mean => design.mean(values).0,
+        Stat::Quantile(q) => {
+            let (quantile, _) = Quantile::of(values, q, &design);
+            quantile.estimate
+        }
+        Stat::Mean => {
+            let (mean, _) = design.mean(values);
+            mean
+        }
     };
     (statistic(&values.candidate), values.baseline.as_deref().map(statistic))
 }
@@ -102,7 +108,8 @@ pub(super) fn test(
     record("paired-t/1", summary.t_test(0.0)?.p)
 }
 
-/// Returns the smallest difference, or distance from the bound, that the sample would detect.
+/// Returns the minimum detectable effect (MDE): the smallest difference, or distance from the
+/// bound, that the sample would detect.
 pub(super) fn detectable(
     condition: &ConditionSpec<'_>,
     sample: &ConditionSample,

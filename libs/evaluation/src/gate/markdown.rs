@@ -14,13 +14,13 @@ use super::verdict::Verdict;
 use crate::results::without_cell_values;
 
 /// Maximum size of one table or list, in bytes. A report has at most six, and forges limit a
-/// comment to about 65,000 characters. The record has everything.
+/// comment to about 65,000 characters. The stored decision record is not truncated.
 const PART_BYTES_MAX: usize = 6_000;
 /// Maximum length of a name or a slice's value.
 const NAME_CHARS_MAX: usize = 80;
 /// Maximum length of a reason or a note, and of the code that follows it.
 const SENTENCE_CHARS_MAX: usize = 500;
-/// Maximum number of `show` columns.
+/// Maximum number of columns from the gate's `show:` list.
 const COLUMNS_MAX: usize = 10;
 
 /// A table row: the conditions of one check on one slice.
@@ -96,6 +96,7 @@ fn rows(checks: &[CheckRecord], is_anchor: bool) -> Vec<Row<'_>> {
         rows[first_row..].sort_by(|a, b| a.slack().total_cmp(&b.slack()));
     }
 
+    // Warn-only checks come last.
     rows.sort_by_key(|row| (row.check.on_fail == OnFail::Warn, severity_rank(Some(row.verdict()))));
     rows
 }

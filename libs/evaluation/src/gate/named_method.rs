@@ -37,6 +37,7 @@ pub(crate) fn named_estimator(
                 .filter(|mean| mean.se > 0.0)
                 .map(Estimator::ClusteredT),
         },
+        // The default estimator already is this method.
         MethodName::Clustered | MethodName::OrderStatistics => None,
         MethodName::Bca | MethodName::Percentile => {
             let Some(resamples) = resamples else { return Ok(default) };

@@ -92,7 +92,8 @@ fn deciding_condition(check: &CheckRecord) -> Option<&ConditionRecord> {
             ConditionKind::AnchorMargin => 1,
             ConditionKind::Min | ConditionKind::Max => 2,
         };
-        (Some(condition.verdict) != check.verdict, severity_rank(Some(condition.verdict)), kind)
+        let differs_from_check = Some(condition.verdict) != check.verdict;
+        (differs_from_check, severity_rank(Some(condition.verdict)), kind)
     };
     check.conditions.iter().min_by(|a, b| {
         order(a).cmp(&order(b)).then(slack(a, check.goal).total_cmp(&slack(b, check.goal)))
@@ -134,7 +135,7 @@ fn format_figures(condition: &ConditionRecord) -> String {
 }
 
 fn first_line(text: &str, chars_max: usize) -> String {
-    // A summary also becomes a commit status.
+    // A summary is also posted to the forge as a commit status, so it must not quote the data.
     let text = without_cell_values(text);
     match text.trim().split_once('\n') {
         Some((first, _)) => shorten(&format!("{} …", first.trim_end()), chars_max),

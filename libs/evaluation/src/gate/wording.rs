@@ -57,6 +57,7 @@ impl DecisionRecord {
     }
 }
 
+/// Returns a sort key that is smallest for the most important check.
 fn importance(check: &CheckRecord) -> (bool, u8, bool) {
     let compares_models =
         check.conditions.iter().any(|condition| condition.kind == ConditionKind::Margin);

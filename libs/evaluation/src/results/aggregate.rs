@@ -1,4 +1,7 @@
 //! Aggregates rows into examples: rows with the same ID are averaged over samples and seeds.
+//!
+//! An example has one *answer* per sample and seed. An *error row* is a row for which the model
+//! produced no output.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -19,6 +22,7 @@ use super::rows::{Column, RowRef, Rows};
 use super::table::{Metric, Origin, Table, TableNotes};
 use super::{attributes, lm_eval, slices};
 
+/// The default for the largest share of rows that `error-rows: drop` may remove.
 const ERROR_ROWS_MAX: f64 = 0.05;
 const WARNINGS_MAX: usize = 50;
 
@@ -136,7 +140,7 @@ fn flag_errors(
 
 /// Averages a numeric column per example.
 fn column_metric(rows: &Rows, column: &Column, policy: ErrorRows) -> Metric {
-    // 0 is the best log-likelihood.
+    // An error row scores 0, except in a log-likelihood, where 0 would be the best value.
     let error_score = if lm_eval::is_log_likelihood(&column.name) { f64::NAN } else { 0.0 };
     let sources =
         |example| rows.answers(example).filter_map(|answer| rows.answer_cell(column, answer));

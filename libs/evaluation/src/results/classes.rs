@@ -79,9 +79,9 @@ pub(super) fn read_truth(derivation: &mut Derivation<'_>) {
     derivation.predictions.truth = Some(derivation.index.read(derivation.kind, &derivation.truth));
 }
 
-/// Derives `correct`. Returns the explanation if no predicted label occurs in the ground truth.
-/// With `has_correct_column`, the evaluation judged its answers itself, so spelling is not warned
-/// of.
+/// Derives the metric `correct`. Returns the explanation if no predicted label occurs in the ground
+/// truth. With `has_correct_column`, the evaluation judged its answers itself, so differences in
+/// spelling cause no warning.
 pub(super) fn compare(
     derivation: &mut Derivation<'_>,
     cells: &[Cell<'_>],

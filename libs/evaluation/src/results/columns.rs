@@ -9,7 +9,7 @@ const CLASS_PREFIX: &str = "proba_";
 /// The use of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ColumnUsage {
-    /// The column has a role, which determines its use.
+    /// The column has a fixed role, such as the ID, the ground truth or the weight.
     Role,
     /// A metric. With `has_text`, some cells are strings, so it is listed as a slice too.
     Metric {
@@ -130,8 +130,8 @@ fn looks_like_a_number(cell: Cell<'_>) -> bool {
     text.starts_with("tensor(") || text.starts_with("np.float") || digits.parse::<f64>().is_ok()
 }
 
-/// Flags the error rows. Unless the options name it, an `error` column of residuals becomes an
-/// ordinary column, in which only text marks an error row.
+/// Flags the error rows. Unless `columns:` names it (`is_mapped`), an `error` column of residuals
+/// becomes an ordinary column, in which only text marks an error row.
 pub(super) fn mark_errors(rows: &mut Rows, is_mapped: bool, warnings: &mut Vec<String>) {
     let Some(index) = rows.columns.iter().position(|column| column.role == Some(Role::Error))
     else {

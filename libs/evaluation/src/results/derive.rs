@@ -19,11 +19,12 @@ use super::table::{Metric, Origin};
 #[derive(Debug, Clone)]
 pub(super) struct Derived {
     pub(super) predictions: Result<Predictions, String>,
-    /// The reason `correct` is absent or meaningless, if there are predictions.
+    /// The reason the metric `correct` is absent or meaningless, if there are predictions.
     pub(super) no_correct_reason: Option<String>,
 }
 
-/// The derivation in progress. Its rows are the answers that are judged by their predictions.
+/// The derivation in progress. It has one row per answer (an example's sample and seed) that is
+/// judged by its prediction.
 pub(super) struct Derivation<'a> {
     pub(super) rows: &'a Rows,
     pub(super) kind: LabelKind,
@@ -106,7 +107,8 @@ pub(super) fn derive(
 }
 
 impl<'a> Derivation<'a> {
-    /// Selects the rows, and flags the examples that belong to another test.
+    /// Selects the rows. Returns, for each example, whether its files have neither a ground truth
+    /// nor a model output.
     fn select_rows(
         &mut self,
         truth: &'a Column,
@@ -156,7 +158,7 @@ impl<'a> Derivation<'a> {
     /// Returns each row's cell in a column of model output; error rows have none.
     pub(super) fn cells(&self, column: &'a Column) -> Vec<Cell<'a>> {
         let cell = |answer: &u32| match self.rows.answer_cell(column, *answer as usize) {
-            Some((cell, false)) => cell,
+            Some((cell, is_error)) if !is_error => cell,
             _ => Cell::null(),
         };
         self.answers.iter().map(cell).collect()

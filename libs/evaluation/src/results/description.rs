@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::error::replace_control_chars;
 use crate::stats::mcnemar_examples;
 
-/// The discordance rate assumed when there is no second model to measure it against.
+/// The discordance (the share of examples that exactly one of two models gets right) assumed when
+/// there is no second model to measure it against.
 pub(crate) const ASSUMED_DISCORDANCE: f64 = 0.10;
 /// The two-sided significance level and the power used for detectable-effect and sample-size
 /// estimates.
@@ -153,7 +154,8 @@ impl Description {
             detectable * 100.0,
             discordance * 100.0
         );
-        if let Some(needed) = mcnemar_examples(0.01, discordance, LEVEL, POWER) {
+        let one_point = 0.01;
+        if let Some(needed) = mcnemar_examples(one_point, discordance, LEVEL, POWER) {
             let _ = writeln!(out, "    a margin of 1 point needs about {needed} examples");
         }
     }

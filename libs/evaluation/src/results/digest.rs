@@ -30,7 +30,7 @@ impl Table {
         hasher.update(b"runyard results 2\n");
         hasher.update(self.set_digest().as_bytes());
 
-        // Any column can be a slice.
+        // A check can slice by any column, so all of them are hashed.
         for column in &self.rows.columns {
             feed(&mut hasher, format!("{:?} {}", column.role, column.name).as_bytes());
             let format_cell = cell_formatter(column);

@@ -35,7 +35,8 @@ pub fn parse_parts(
     let mut flat_files = Vec::new();
     let mut budget = Budget::default();
     for part in parts {
-        // The other tasks' examples must not pass for the whole evaluation.
+        // If one task wrote nothing, the other tasks' examples must not pass for the whole
+        // evaluation.
         if part.files.is_empty() {
             return Err(ResultsError::NoFile);
         }

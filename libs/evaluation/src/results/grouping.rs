@@ -16,6 +16,7 @@ pub(crate) fn looks_grouped(ids: &[String]) -> Option<usize> {
     }
 
     let groups = stems.len();
+    // More groups than 70% of the IDs would leave most examples alone.
     (groups >= 2 && groups * 10 <= ids.len() * 7).then_some(groups)
 }
 

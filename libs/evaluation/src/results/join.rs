@@ -1,5 +1,5 @@
-//! Checks rows that share an ID, sample and seed. They are joined if their files have different
-//! metrics, as suites do; otherwise they are duplicates.
+//! Checks rows that share an ID, sample and seed, and so form one *answer*. They are joined if their
+//! files have different metrics, as those of different test suites do; otherwise they are duplicates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,8 @@ pub(super) fn join(
         file.has_no_metrics = measured.is_empty() || !answered_column_sets.contains(measured);
     }
 
-    // Files of one kind are shards. Those without metrics are told apart by their other columns.
+    // Files with the same measured columns are of one kind: shards of one test suite. Files without
+    // metrics are told apart by their other columns.
     let mut kinds = BTreeMap::new();
     let kind_of_file: Vec<usize> = (measured_by_file.iter().zip(&columns_by_file))
         .map(|(measured, columns)| {
@@ -46,7 +47,8 @@ pub(super) fn join(
         .collect();
     reject_duplicates(rows, ids, &kind_of_file)?;
 
-    if rows.order.len() + 1 == rows.answer_starts.len() {
+    let has_one_row_per_answer = rows.order.len() + 1 == rows.answer_starts.len();
+    if has_one_row_per_answer {
         return Ok(());
     }
 

@@ -118,7 +118,7 @@ fn flat_items(mut rest: &str) -> Option<Vec<Cow<'_, str>>> {
         // NumPy 2 prints a scalar as `np.int64(3)`.
         let is_wrapped = rest.starts_with("np.");
         if is_wrapped {
-            rest = rest.split_once('(')?.1;
+            (_, rest) = rest.split_once('(')?;
         }
 
         match rest.chars().next() {

@@ -45,7 +45,7 @@ pub(crate) fn tables(files: Vec<(String, RawTable)>) -> Result<Vec<RawTable>, Re
     let mut file_by_task = BTreeMap::new();
     let mut tables = Vec::new();
     for (task, raw) in files {
-        // The tasks of a matrix may each run a part of one harness task, or one seed.
+        // The tasks of a Runyard matrix may each run a part of one harness task, or one seed.
         if let Some(first) = file_by_task.insert((task.clone(), raw.axes.clone()), raw.file.clone())
         {
             return Err(ResultsError::TwoTimes { task, first, second: raw.file });

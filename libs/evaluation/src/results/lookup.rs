@@ -121,7 +121,7 @@ impl Table {
             .or_else(|| self.rows.role(Role::named(name)?))
     }
 
-    /// Returns any column as slices, or explains why it cannot be used.
+    /// Returns each example's value of the column `name`, or explains why it cannot be sliced by.
     pub(crate) fn slice_column(&self, name: &str) -> Result<Categories, String> {
         let Some(column) = self.column(name) else {
             if name.eq_ignore_ascii_case(&self.notes.id_column) {

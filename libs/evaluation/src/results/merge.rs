@@ -162,6 +162,7 @@ fn sort(rows: &mut Rows, id_columns: &[RawColumn]) -> Vec<String> {
             .then_with(|| (sample_and_seed(*row_a), row_a).cmp(&(sample_and_seed(*row_b), row_b)))
     });
 
+    // An answer is the rows of one example that have the same sample and seed.
     let mut ids = Vec::new();
     let mut answer_starts = vec![0];
     let mut example_starts = vec![0];
@@ -173,7 +174,8 @@ fn sort(rows: &mut Rows, id_columns: &[RawColumn]) -> Vec<String> {
             answer_starts.push(end);
         }
         example_starts.push(answer_starts.len() as u32 - 1);
-        ids.push(example[0].0.to_owned());
+        let (id, _) = example[0];
+        ids.push(id.to_owned());
     }
 
     rows.order = rows_by_id.iter().map(|(_, row_ref)| *row_ref).collect();

@@ -42,7 +42,8 @@ impl Role {
     }
 
     pub(super) fn key(self) -> &'static str {
-        ROLES[self as usize].1
+        let (_, key, _) = ROLES[self as usize];
+        key
     }
 }
 
@@ -144,7 +145,7 @@ impl<'a> RoleMapping<'a> {
 
 /// Returns the columns with one of the role's conventional names; lower-case names come first.
 fn candidates(raw: &RawTable, role: Role) -> Vec<&String> {
-    let names = ROLES[role as usize].2;
+    let (_, _, names) = ROLES[role as usize];
     let mut matches: Vec<&String> = names.iter().flat_map(|name| spellings(raw, name)).collect();
     matches.sort_by_key(|column| !names.contains(&column.as_str()));
     matches

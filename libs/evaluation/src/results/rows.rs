@@ -23,8 +23,8 @@ pub(super) struct SourceFile {
     pub(super) name: String,
     /// Flags the error rows.
     pub(super) errors: Vec<bool>,
-    /// Whether the file has no metric of its own. Its rows lack the metrics of the other files,
-    /// instead of belonging to another test.
+    /// Whether the file has no metric of its own. The other files' metrics then count as missing
+    /// for its rows, rather than as not applicable.
     pub(super) has_no_metrics: bool,
     pub(super) has_index_ids: bool,
 }
@@ -60,7 +60,7 @@ pub(super) struct Rows {
     pub(super) columns: Vec<Column>,
     /// All rows, sorted by ID, sample and seed.
     pub(super) order: Vec<RowRef>,
-    /// Each answer's start in `order`, followed by the number of rows.
+    /// Each answer's start in `sorted`, followed by the number of rows.
     pub(super) answer_starts: Vec<u32>,
     /// Each example's first answer, followed by the number of answers.
     pub(super) example_starts: Vec<u32>,
@@ -111,6 +111,7 @@ impl Rows {
         let cells = rows
             .iter()
             .filter_map(|row_ref| Some((column.get(*row_ref)?, self.is_error(*row_ref))));
+        // Prefer a cell with a value, then one in an error row, then a blank one.
         cells.min_by_key(|(cell, is_error)| (*is_error || cell.is_blank(), !is_error)).or_else(
             || {
                 let has_no_metrics = |row_ref: &RowRef| self.file(*row_ref).has_no_metrics;

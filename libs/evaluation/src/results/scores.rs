@@ -144,7 +144,9 @@ fn from_probabilities<'a>(derivation: &mut Derivation<'a>, truth: &Labels, colum
 /// kept, because the rest may belong to classes without a column.
 fn normalize(scores: &mut Scores, warnings: &mut Vec<String>) {
     let (mut out_of_range, mut sum_above_one, mut sum_below_one) = (0, 0, 0);
-    for row in 0..scores[0].1.len() {
+    let (_, first_class_scores) = &scores[0];
+    let row_count = first_class_scores.len();
+    for row in 0..row_count {
         let values = || scores.iter().map(|(_, values)| values[row]);
         let sum: f64 = values().sum();
         if values().any(|p| !p.is_nan() && !(0.0..=1.0).contains(&p)) {
@@ -182,7 +184,8 @@ fn row_outcome(scores: &Scores, row: usize, truth: Option<u32>) -> RowOutcome {
     }
 
     // On a tie, take the first maximum, as argmax does.
-    let best = entries().reduce(|best, next| if next.1 > best.1 { next } else { best });
+    let best =
+        entries().reduce(|best @ (_, best_p), next @ (_, p)| if p > best_p { next } else { best });
     let squared_error =
         |(class, p): (u32, f64)| (p - f64::from(u8::from(Some(class) == truth))).powi(2);
     let true_entry = entries().find(|(class, _)| Some(*class) == truth);

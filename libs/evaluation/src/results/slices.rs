@@ -33,7 +33,9 @@ fn values<'a>(
 ) -> impl Iterator<Item = Result<Cow<'a, str>, &'static str>> {
     let format_cell = cell_formatter(column);
     let read = move |cell| Some(format_cell(cell)).filter(|text| !text.is_empty());
-    rows.examples().map(move |example| match rows.constant_value(column, example, "", read) {
+    // The ID only appears in the error, which is replaced here.
+    let id = "";
+    rows.examples().map(move |example| match rows.constant_value(column, example, id, read) {
         Err(_) => Err("differs between the rows of an example"),
         Ok(Some(value)) if value.len() > BYTES_MAX => Err("long text"),
         Ok(value) => Ok(value.unwrap_or_default()),

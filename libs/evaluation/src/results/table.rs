@@ -51,8 +51,8 @@ pub struct Metric {
     pub binary: bool,
     /// The source of the values.
     pub origin: Origin,
-    /// Flags the examples from files without this metric, which belong to a different test. Empty
-    /// if there are none.
+    /// Flags the examples from files without this metric, which belong to a different test suite.
+    /// Empty if there are none.
     pub(crate) uncovered: Vec<bool>,
 }
 
@@ -155,7 +155,8 @@ impl Table {
             let rows = self.rows.example_rows(example).iter();
             let row_cells = rows.filter_map(|row_ref| Some((row_ref, column.get(*row_ref)?)));
             if let Some((row_ref, cell)) = row_cells.min_by_key(|(_, cell)| cell.is_blank()) {
-                cells.insert(column.parts[&row_ref.file].0.clone(), cell.text.to_owned());
+                let (name_in_file, _) = &column.parts[&row_ref.file];
+                cells.insert(name_in_file.clone(), cell.text.to_owned());
             }
         }
         cells

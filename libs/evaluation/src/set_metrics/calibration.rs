@@ -15,7 +15,8 @@ const BINS: usize = 10;
 pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     let predictions = rows.predictions;
     classes::require_scores(predictions)?;
-    classes::require_single_label(predictions, "ece", "average_precision_macro")?;
+    let suggested_metric = "average_precision_macro";
+    classes::require_single_label(predictions, "ece", suggested_metric)?;
     rows.refuse_errors("ece")?;
     rows.require_any()?;
     require_probabilities(rows)?;
@@ -23,7 +24,8 @@ pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     // Returns the row's bin, and its outcome minus its confidence.
     let residual = |row: Row| {
         let scores = predictions.scores.iter().map(|(class, column)| (*class, column[row.index()]));
-        let top = scores.reduce(|best, next| if next.1 > best.1 { next } else { best });
+        let top =
+            scores.reduce(|best @ (_, best_p), next @ (_, p)| if p > best_p { next } else { best });
         let (class, confidence) = top.unwrap_or_default();
         let bin = (1..BINS).filter(|&edge| confidence > edge as f64 / BINS as f64).count();
         (bin, f64::from(rows.truth(row) == [class]) - confidence)
@@ -44,8 +46,8 @@ pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     Ok(SetScore { value, influence, step: total.step(), bias: bias.min(value) })
 }
 
-/// Returns E|X| - |μ| for a bin's gap X ~ N(μ, σ²). The observed gap overstates |μ| for the same
-/// reason, so 2σ is subtracted from it first.
+/// Returns how much noise inflates a bin's absolute gap: E|X| - |μ| for X ~ N(μ, σ²). Noise also
+/// makes the observed gap overstate |μ|, so 2σ is subtracted from it first.
 fn noise_bias(gap: &WeightedSum) -> f64 {
     let sigma = gap.squares().sqrt();
     if sigma == 0.0 {

@@ -1,4 +1,5 @@
-//! The weighted counts of each class, and the most harmful predictions for error rows.
+//! The weighted counts of each class, and the most harmful predictions for error rows (rows for
+//! which the model gave no answer).
 
 use super::rows::{Rows, WeightedSum};
 
@@ -58,7 +59,7 @@ impl Confusion {
     /// One fixed class would not do: a model could then gain by crashing where it would have made a
     /// more harmful mistake. The metrics are convex in each class's false positives, so at their
     /// minimum the marginal harm is equal. `line` gives a class's `(slope, offset)` such that it
-    /// gets `slope * level - offset`, within 0 and its `other_errors`.
+    /// gets `slope * level - offset`, within 0 and its `errors_of_other_classes`.
     pub(super) fn spread_errors(&self, line: impl Fn(usize) -> (f64, f64)) -> Vec<f64> {
         if self.error_rows == 0 {
             return vec![0.0; self.classes.len()];

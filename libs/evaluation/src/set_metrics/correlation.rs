@@ -1,4 +1,5 @@
-//! Matthews correlation coefficient, for any number of classes.
+//! Matthews correlation coefficient, for any number of classes. An error row (a row for which the
+//! model gave no answer) counts as the most harmful prediction.
 
 use super::confusion::{ClassCounts, Confusion, TopTwo};
 use super::rows::Rows;
@@ -15,7 +16,8 @@ const SEARCHED_CLASSES: usize = 64;
 /// negative covariance, see [`most_negative`].
 pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     classes::require_labels(rows.predictions)?;
-    classes::require_single_label(rows.predictions, "mcc", "f1_macro")?;
+    let suggested_metric = "f1_macro";
+    classes::require_single_label(rows.predictions, "mcc", suggested_metric)?;
     rows.require_any()?;
 
     let confusion = Confusion::new(rows);
@@ -42,7 +44,9 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     let spreads_errors = covariance > 0.0;
     let mut spread_predicted = predicted.clone();
     if spreads_errors {
-        spread_predicted = confusion.spread_errors(|class| (1.0, counts[class].predicted.sum));
+        // With equal slopes, the error rows fill up the least predicted classes first.
+        let slope_and_offset = |class: usize| (1.0, counts[class].predicted.sum);
+        spread_predicted = confusion.spread_errors(slope_and_offset);
         spread_predicted
             .iter_mut()
             .zip(counts)
@@ -50,6 +54,7 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     }
     let predicted_variance = variance(&spread_predicted);
 
+    // How much the coefficient changes if one typical example turns from right to wrong.
     let step = (0..counts.len())
         .filter(|&class| truth[class] > 0.0)
         .map(|class| {

@@ -43,16 +43,15 @@ pub(super) fn score(
     let selected = classes::selected(predictions, name, average)?;
     rows.require_any()?;
 
-    // The number and the weight of each class's rows.
-    let mut support = vec![(0_usize, 0.0); predictions.classes.len()];
+    let mut class_rows = vec![0_usize; predictions.classes.len()];
+    let mut support = vec![0.0; predictions.classes.len()];
     for row in rows.iter() {
         for &class in rows.truth(row) {
-            let (count, weight) = &mut support[class as usize];
-            *count += 1;
-            *weight += row.weight;
+            class_rows[class as usize] += 1;
+            support[class as usize] += row.weight;
         }
     }
-    if let Some(class) = selected.filter(|&class| support[class].0 == 0) {
+    if let Some(class) = selected.filter(|&class| class_rows[class] == 0) {
         return Err(classes::no_positives(predictions, class));
     }
 
@@ -71,7 +70,7 @@ pub(super) fn score(
     let mut zero_area_classes = 0.0;
     let row_count = rows.iter().count();
     for class in selected.map_or(0..support.len(), |class| class..class + 1) {
-        let positives = support[class].0;
+        let positives = class_rows[class];
         let has_area = positives > 0 && (positives < row_count || counts_all_classes);
         match scores_by_class[class] {
             Some((scores, sign)) if is_pooled || has_area => {
@@ -83,7 +82,7 @@ pub(super) fn score(
         }
     }
 
-    let positives: usize = columns.iter().map(|column| support[column.class as usize].0).sum();
+    let positives: usize = columns.iter().map(|column| class_rows[column.class as usize]).sum();
     if positives == 0 || positives == columns.len() * row_count {
         return Err(undefined("all examples have the same class"));
     }
@@ -96,7 +95,7 @@ pub(super) fn score(
 
     let is_weighted = *average == Average::Weighted;
     let class_weight =
-        |column: &Column<'_>| if is_weighted { support[column.class as usize].1 } else { 1.0 };
+        |column: &Column<'_>| if is_weighted { support[column.class as usize] } else { 1.0 };
     let total = columns.iter().map(class_weight).sum::<f64>() + zero_area_classes;
     let mut value = 0.0;
     let mut step = 0.0_f64;
@@ -119,8 +118,9 @@ pub(super) fn score(
     Ok(SetScore { value: value.min(1.0), influence, step, bias: 0.0 })
 }
 
-/// Returns the area and the step for the pooled `columns`, and adds `share` of each example's
-/// influence on the area.
+/// Returns the area for the pooled `columns`, and the step by which one changed example moves it.
+/// Adds `share` of each example's influence on the area (its weight times the derivative by that
+/// weight) to `influence`.
 fn area(
     curve: Curve,
     columns: &[Column<'_>],

@@ -1,5 +1,8 @@
-//! Precision, recall, F1 and balanced accuracy. Each divides a class's hits by a mix of its true and
-//! predicted rows.
+//! Precision, recall, F1 and balanced accuracy. Each divides a class's hits (true positives) by a
+//! mix of its true and predicted rows.
+//!
+//! For its interval, a score also has each example's `influence` on it, and the step by which one
+//! changed example moves it.
 
 use runyard_types::Average;
 
@@ -89,20 +92,25 @@ pub(super) fn score(
             });
             score
         }
-        _ => mean(ratio, &macro_shares(&confusion, rows), &confusion, rows).0,
+        _ => {
+            let (score, _) = mean(ratio, &macro_shares(&confusion, rows), &confusion, rows);
+            score
+        }
     })
 }
 
 pub(super) fn balanced_accuracy(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     classes::require_labels(rows.predictions)?;
-    classes::require_single_label(rows.predictions, "balanced_accuracy", "recall_macro")?;
+    let suggested_metric = "recall_macro";
+    classes::require_single_label(rows.predictions, "balanced_accuracy", suggested_metric)?;
     rows.require_any()?;
 
     let confusion = Confusion::new(rows);
     let occurs = || confusion.classes.iter().map(|class| f64::from(class.truth.sum > 0.0));
     let count: f64 = occurs().sum();
     let shares: Vec<f64> = occurs().map(|occurs| occurs / count).collect();
-    Ok(mean(Ratio::Recall, &shares, &confusion, rows).0)
+    let (score, _) = mean(Ratio::Recall, &shares, &confusion, rows);
+    Ok(score)
 }
 
 /// Returns equal shares for the classes that occur in the truth or the predictions. An absent class
@@ -129,6 +137,7 @@ fn mean(
     let counts = &confusion.classes;
     let multi_label = rows.predictions.multi_label;
     let (per_truth, per_prediction) = (ratio.denominator(1.0, 0.0), ratio.denominator(0.0, 1.0));
+    // An error row has no prediction, so it counts as a false positive where that costs most.
     let false_positives = if multi_label || ratio == Ratio::Recall {
         counts.iter().map(|class| class.other_errors).collect()
     } else {

@@ -1,4 +1,7 @@
 //! Root mean squared error and the coefficient of determination.
+//!
+//! Both come with each example's influence (its weight times the derivative by that weight), from
+//! which the interval is computed. They need no allowance for discrete steps or for bias.
 
 use super::rows::{Row, Rows};
 use super::{SetMetricError, SetScore, undefined, unsuitable};

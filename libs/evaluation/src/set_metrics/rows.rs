@@ -1,4 +1,5 @@
-//! The weighted rows of the examples that a metric is computed over.
+//! The weighted rows of the examples that a metric is computed over. An example's *influence* is
+//! its weight times the metric's derivative by that weight; influences give the metric's variance.
 
 use super::{SetMetricError, undefined, unsuitable};
 use crate::results::Predictions;

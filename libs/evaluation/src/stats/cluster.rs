@@ -4,7 +4,7 @@
 use super::dist::{normal_quantile_upper, student_quantile_upper, student_sf};
 use super::interval::Interval;
 
-/// With fewer clusters than this, intervals use Student's t quantile with G − 1 degrees of freedom.
+/// With fewer clusters (G) than this, intervals use Student's t with G − 1 degrees of freedom.
 const MANY_CLUSTERS: usize = 40;
 
 /// A mean whose standard error allows for arbitrary dependence within a cluster.

@@ -21,7 +21,8 @@ impl EffectiveShare {
     pub(crate) fn of(share: f64, spread: &Spread, step: f64, design: Design) -> Self {
         let share = share.clamp(0.0, 1.0);
         let step = step.clamp(f64::EPSILON, 1.0);
-        // The pseudo-errors decide near 0 and 1, where the observed variance vanishes.
+        // `PRIOR_ERRORS` imagined errors set the size near 0 and 1, where the observed variance
+        // vanishes.
         let prior_share = PRIOR_ERRORS * step;
         let variance = spread.variance.max(spread.independent);
         let size = (share * (1.0 - share) + prior_share)

@@ -3,7 +3,8 @@
 //! A sample that misses the rare bad values has both a flattering mean and a small variance, which
 //! is why Student's interval and the bootstrap pass too often. As in Wilson's interval, this one
 //! uses the variance that the estimate would have if the bound were the truth: moving the truth by
-//! δ takes δ / step more bad values of influence `step`, which add step · δ to the variance.
+//! δ takes δ / step more bad values, each of which moves the estimate by `step` (its *influence*).
+//! They add step · δ to the variance.
 
 use super::design::{Design, Spread};
 use super::dist::{normal_quantile_upper, student_quantile_upper};
@@ -90,9 +91,10 @@ impl ScoreInterval {
 
         // Values so large that their squares overflow give no bound.
         let or_infinite = |distance: f64| if distance.is_nan() { f64::INFINITY } else { distance };
+        let (lower_side, upper_side) = (0, 1);
         Interval {
-            low: (self.estimate - or_infinite(distance(0))).max(self.range.low),
-            high: (self.estimate + or_infinite(distance(1))).min(self.range.high),
+            low: (self.estimate - or_infinite(distance(lower_side))).max(self.range.low),
+            high: (self.estimate + or_infinite(distance(upper_side))).min(self.range.high),
         }
     }
 }

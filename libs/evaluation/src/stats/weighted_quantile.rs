@@ -109,15 +109,19 @@ fn ranks(order: &[usize], sorted: &[f64]) -> Vec<f64> {
     ranks
 }
 
-/// Few values lie beyond a high quantile, so the ranks of all values show how alike a cluster's
-/// examples are.
+/// Returns the effective sample size for the `q` quantile. Few values lie beyond a high quantile,
+/// so the ranks of all values are used to measure how alike a cluster's examples are.
 fn effective_size(q: f64, influence: &[f64], ranks: &[f64], design: &Design) -> f64 {
-    let rank_design_effect = design.spread(&design.mean(ranks).1).design_effect(0.0, 1.0);
+    let (_, rank_influence) = design.mean(ranks);
+    let (prior_step, prior_effect) = (0.0, 1.0);
+    let rank_design_effect = design.spread(&rank_influence).design_effect(prior_step, prior_effect);
+
     let step = 1.0 / design.examples;
     let prior_share = PRIOR_ERRORS * step;
     let variance = design.spread(influence).variance + prior_share * step * rank_design_effect;
     let size = ((q * (1.0 - q) + prior_share) / variance).min(design.examples / rank_design_effect);
-    (size * design.few_units_factor(0.05)).max(size.min(design.units))
+    let tail = 0.05;
+    (size * design.few_units_factor(tail)).max(size.min(design.units))
 }
 
 /// The difference between the quantiles of two models on the same examples. Its interval combines

@@ -1,4 +1,5 @@
-//! An e-process that bets against a null hypothesis and stays sensitive to a late change.
+//! A sequential test (an e-process) that bets against a null hypothesis and stays sensitive to a
+//! late change. The bettor's wealth is the e-value: the evidence against the hypothesis.
 
 /// The fractions of wealth at stake. Small ones find small effects, and large ones are fast.
 const STAKES: [f64; 4] = [0.015, 0.07, 0.3, 0.8];
@@ -110,8 +111,11 @@ impl Bet {
 
     /// Returns the counts over the latest observations, from which the evidence comes.
     pub(super) fn recent(&self) -> RevisionCounts {
-        let richest = self.accounts.iter().max_by(|a, b| a.0.total_cmp(&b.0));
-        let start = richest.map(|account| account.1).unwrap_or_default();
+        let richest = self
+            .accounts
+            .iter()
+            .max_by(|(wealth_a, _), (wealth_b, _)| wealth_a.total_cmp(wealth_b));
+        let start = richest.map(|(_, counts_at_ruin)| *counts_at_ruin).unwrap_or_default();
         let RevisionCounts { new, old } = self.counts;
         RevisionCounts { new: new.since(start.new), old: old.since(start.old) }
     }

@@ -1,7 +1,8 @@
-//! The tests of a revision's errors, side by side with the old revision and alone.
+//! The tests of a revision's errors in two phases: while traffic is *split* with the old revision,
+//! and while the revision serves alone (*solo*).
 //!
-//! Each phase has a test that is fast when errors are there from the start, and a [`Bet`] for
-//! errors that begin after a long healthy period.
+//! Each phase has a test that is fast when errors are there from the start, and a [`BettingTest`]
+//! for errors that begin *late*, after a long healthy period.
 
 use super::bet::{Bet, EventCount, capped_payoff, evidence};
 use super::error_rate::ErrorRate;
@@ -9,7 +10,8 @@ use super::error_ratio::ErrorRatio;
 use super::report::{SignalContext, WatchSignal};
 use super::sampler::SampleRole;
 
-// The shares of the signal's false-alarm rate. With the late share once per phase, they sum to 1.
+// How the signal's false-alarm rate (alpha) is divided among its tests and the baseline's sampling
+// error. The late share is spent once per phase; then the shares sum to 1.
 const RATIO_ALPHA_SHARE: f64 = 0.65;
 const RATE_ALPHA_SHARE: f64 = 0.2;
 const BASELINE_ALPHA_SHARE: f64 = 0.1;
@@ -36,6 +38,9 @@ pub(super) struct ErrorSignal {
 
 impl ErrorSignal {
     /// Records an outcome, and returns whether the baseline changed.
+    ///
+    /// `role.weight` is the new revision's traffic share if the outcome counts in the split test.
+    /// `role.for_baseline` means that it counts in the baseline (old revision) or against it (new).
     pub(super) fn observe(
         &mut self,
         context: SignalContext,
@@ -119,7 +124,9 @@ impl ErrorSignal {
         let (ratio, late_bet) = self.split_tests.get_or_insert((initial_test, Bet::default()));
         ratio.set_weight(weight).ok()?;
 
-        late_bet.settle(capped_payoff(is_new, weight), true, is_new);
+        // The bet sees one stream of errors, and its event is that the new revision caused one.
+        let (counts_as_new, is_event) = (true, is_new);
+        late_bet.settle(capped_payoff(is_event, weight), counts_as_new, is_event);
         let has_crossed = ratio.observe(is_new);
         let counts = counts_if_crossed(context, has_crossed.then(|| ratio.counts()), late_bet)?;
         Some(format!(
@@ -143,7 +150,8 @@ impl ErrorSignal {
             )
         });
 
-        late_bet.settle(capped_payoff(is_error, rate.limit()), true, is_error);
+        let is_new = true;
+        late_bet.settle(capped_payoff(is_error, rate.limit()), is_new, is_error);
         let has_crossed = rate.observe(is_error);
         let counts = counts_if_crossed(context, has_crossed.then(|| rate.counts()), late_bet)?;
         Some(format!(

@@ -1,10 +1,10 @@
-//! The figures behind an alarm, and their wording.
+//! The figures behind an alarm about a new revision, and their wording.
 
 use super::bet::RevisionCounts;
 use super::event::Event;
 use super::measure::SignalKey;
 
-/// The event with the most evidence in a test.
+/// The event (such as "latency above 120 ms") with the most evidence in a test.
 #[derive(Debug)]
 pub(super) struct Finding<'a> {
     pub(super) event: &'a Event,

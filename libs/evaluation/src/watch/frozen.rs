@@ -1,4 +1,5 @@
-//! Compares a revision that serves alone with a sample that no longer changes.
+//! Compares a revision that serves all traffic with a *frozen* sample of earlier values, which no
+//! longer changes. A [`Shift`] is the claim that some event has become more or less frequent.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,8 +42,10 @@ fn count_events(measure: &Measure, sample: &[&WatchValue]) -> Vec<(Shift, EventC
             position < u32::MAX / 5
         });
 
+    let is_new = false;
     let count = |shift: Shift| {
-        let events = holdout_values.iter().filter(|value| shift.event.occurs(value, false)).count();
+        let events =
+            holdout_values.iter().filter(|value| shift.event.occurs(value, is_new)).count();
         (shift, EventCount { events: events as u64, total: holdout_values.len() as u64 })
     };
     measure.shifts(&selection_values).into_iter().map(count).collect()
@@ -71,10 +74,11 @@ impl FrozenTest {
     }
 
     pub(super) fn observe(&mut self, value: &WatchValue) {
+        let is_new = true;
         let mut sum = 0.0;
         for ((shift, _), (limit, bet)) in self.sample.counts.iter().zip(&mut self.bets) {
-            let occurs = shift.event.occurs(value, true);
-            bet.settle(capped_payoff(occurs == shift.rises, *limit), true, occurs);
+            let occurs = shift.event.occurs(value, is_new);
+            bet.settle(capped_payoff(occurs == shift.rises, *limit), is_new, occurs);
             sum += bet.e_value();
         }
         self.e_value = sum / self.bets.len().max(1) as f64;
@@ -86,7 +90,8 @@ impl FrozenTest {
 
     pub(super) fn finding(&self) -> Option<Finding<'_>> {
         let bets = self.bets.iter().map(|(_, bet)| bet).zip(&self.sample.counts);
-        let (bet, (shift, old)) = bets.max_by(|a, b| a.0.e_value().total_cmp(&b.0.e_value()))?;
+        let (bet, (shift, old)) =
+            bets.max_by(|(a, _), (b, _)| a.e_value().total_cmp(&b.e_value()))?;
         let counts = RevisionCounts { new: bet.recent().new, old: *old };
         Some(Finding { event: &shift.event, counts })
     }

@@ -1,4 +1,5 @@
-//! What a signal measures, and which shifts of its distribution are tested.
+//! What a watched signal of a revision measures, and which shifts of its distribution are tested. A
+//! [`Shift`] is the claim that an event, such as a slow response, has become more or less frequent.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::VecDeque;
@@ -8,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::event::{Event, LABEL_GROUPS, Shift, WatchValue, rounded};
 
-/// A slowdown that is accepted in addition to the tolerance, because placement alone causes it.
+/// A slowdown that is accepted in addition to the tolerance, because running on another node can
+/// cause it.
 const LATENCY_SLACK_MS: f64 = 1.0;
 /// Maximum number of a field's values whose shares are tested individually.
 const FREQUENT_VALUES_MAX: usize = 12;
@@ -178,8 +180,10 @@ fn sorted_numbers(sample: &[&WatchValue]) -> Vec<f64> {
 fn by_frequency<'a>(sample: &[&'a WatchValue]) -> Vec<(&'a WatchValue, usize)> {
     let mut sorted = sample.to_vec();
     sorted.sort_unstable_by(|a, b| a.partial_cmp(b).unwrap_or(Ordering::Equal));
-    let mut counts: Vec<_> =
-        sorted.chunk_by(|a, b| a == b).map(|run| (run[0], run.len())).collect();
+    let mut counts: Vec<_> = sorted
+        .chunk_by(|a, b| a == b)
+        .map(|equal_values| (equal_values[0], equal_values.len()))
+        .collect();
     counts.sort_by_key(|(_, count)| Reverse(*count));
     counts
 }

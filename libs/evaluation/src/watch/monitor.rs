@@ -1,4 +1,5 @@
-//! All signals of one revision at one gateway.
+//! Watches all signals (errors, latency, feedback and response fields) of one revision at one
+//! gateway.
 
 use runyard_types::WatchSettings;
 use serde::{Deserialize, Serialize};
@@ -34,7 +35,8 @@ pub struct RevisionMonitor {
     spec: MonitorSpec,
     context: SignalContext,
     errors: ErrorSignal,
-    /// Bad feedback is an error of this revision, but is missing from the old one's earlier counts.
+    /// Whether bad feedback counts as an error for this revision but did not for the old one, which
+    /// watched feedback as a signal of its own. Their error counts are then not comparable.
     counts_more_errors: bool,
     signals: Vec<ValueSignal>,
     baseline_changed: bool,

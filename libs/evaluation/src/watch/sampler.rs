@@ -1,4 +1,7 @@
-//! Selects the observations that the tests may treat as independent.
+//! Selects the observations that the tests of a new revision may treat as independent.
+//!
+//! A revision is compared with the old one side by side while traffic is *split*, and with a
+//! *baseline* of earlier observations once it serves alone.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +25,7 @@ pub enum SampleKind {
 /// How an observation counts for the revision under test.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct SampleRole {
-    /// It comes from that revision, and not from the old one.
+    /// Whether the observation comes from the revision under test, and not from the old one.
     pub is_new: bool,
     /// Set if it counts in the side-by-side comparison: the probability that the new revision would
     /// serve it, strictly between 0 and 1.

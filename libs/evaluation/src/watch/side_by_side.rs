@@ -1,4 +1,5 @@
-//! Compares two revisions while each observation is assigned to one of them at random.
+//! Compares two revisions while each observation is assigned to one of them at random. A [`Shift`]
+//! is the claim that an event is more or less frequent for the new revision.
 
 use super::bet::Bet;
 use super::event::{Event, Shift, WatchValue};
@@ -93,9 +94,10 @@ impl SplitTest {
             }
         } else if SPLIT_ROUNDS.contains(&self.old_count) {
             let sample = self.old_values.last(SAMPLE_MAX);
+            let is_new = false;
             let start_bet = |shift: Shift| {
                 let agreeing =
-                    sample.iter().filter(|value| shift.event.occurs(value, false) == shift.rises);
+                    sample.iter().filter(|value| shift.event.occurs(value, is_new) == shift.rises);
                 let old_share = agreeing.count() as f64 / sample.len() as f64;
                 SplitBet { shift, old_share, bet: Bet::default() }
             };

@@ -1,4 +1,6 @@
-//! The tests of one time, score or field through all phases of a revision's life.
+//! The tests of one latency, feedback score or response field through a revision's life: side by
+//! side with the old revision while traffic is *split*, and then, serving alone (*solo*), against
+//! frozen samples of the old revision and of its own start.
 
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +72,9 @@ impl ValueSignal {
     }
 
     /// Records a value, and returns whether the baseline changed.
+    ///
+    /// `role.weight` is the new revision's traffic share if the value counts in the split test.
+    /// `role.for_baseline` means that it counts in the baseline (old revision) or against it (new).
     pub(super) fn observe(
         &mut self,
         context: SignalContext,

@@ -142,7 +142,8 @@ impl<'a> CheckTally<'a> {
 fn type_problem(column: &ColumnProfile, expected: ColumnType, is_untyped: bool) -> Option<String> {
     let is_allowed = |kind: ColumnType, has_example: bool| match (expected, kind) {
         (ColumnType::Any, _) | (ColumnType::Float, ColumnType::Int) => true,
-        // A date in a text file is a string. One in a schema is not.
+        // A date in a text file (whose types have an example value) is also a string. One in a
+        // Parquet schema is not.
         (ColumnType::String, ColumnType::Timestamp) => has_example,
         (ColumnType::String, _) if is_untyped => true,
         _ => expected == kind,
@@ -159,9 +160,10 @@ fn type_problem(column: &ColumnProfile, expected: ColumnType, is_untyped: bool) 
 }
 
 fn range_problems(column: &ColumnProfile, range: &ValueRange) -> Vec<String> {
+    // Only Parquet columns have types without an example value, and Parquet has no lines.
     let unit = if column.types.values().all(Option::is_none) { "row" } else { "line" };
-    let below_min = column.min.zip(range.min).filter(|((value, _), limit)| *value < limit.0);
-    let above_max = column.max.zip(range.max).filter(|((value, _), limit)| *value > limit.0);
+    let below_min = column.min.zip(range.min).filter(|((value, _), CheckLimit(min))| value < min);
+    let above_max = column.max.zip(range.max).filter(|((value, _), CheckLimit(max))| value > max);
 
     let problems = [(below_min, "at least"), (above_max, "at most")].into_iter().filter_map(
         |(violation, bound)| {

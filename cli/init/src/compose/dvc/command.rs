@@ -113,7 +113,10 @@ impl DvcImporter<'_> {
                     && !["<<", "$(", "`"].iter().any(|syntax| command.contains(syntax));
 
                 match existing_index {
-                    Some(index) => candidates[index].1 &= is_usable,
+                    Some(index) => {
+                        let (_, is_usable_so_far) = &mut candidates[index];
+                        *is_usable_so_far &= is_usable;
+                    }
                     None => candidates.push((variable, is_usable)),
                 }
             }

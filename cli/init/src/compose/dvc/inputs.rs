@@ -102,7 +102,7 @@ impl DvcImporter<'_> {
             .collect()
     }
 
-    /// Records the gaps of an input.
+    /// Adds a `TODO` for each problem with an input, and records it if it is an upload.
     fn check_input(&self, path: &str, is_upload: bool, imported: &mut ImportedStage) {
         let full_path = self.root.join(path);
         let is_file =

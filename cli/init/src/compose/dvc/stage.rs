@@ -17,6 +17,7 @@ pub(super) struct ImportedStage {
     pub(super) name: String,
     /// Whether the stage is written as YAML rather than commented out.
     pub(super) enabled: bool,
+    /// What the user must fill in or check. Each is written as a `TODO` comment.
     pub(super) gaps: Vec<PipelineGap>,
     pub(super) params: Vec<ScriptOption>,
     /// The paths of the `file:` inputs.
@@ -44,7 +45,8 @@ impl ImportedStage {
 
     pub(super) fn text(&self) -> String {
         let prefix = if self.enabled { "  " } else { "  # " };
-        let mut text: String = self.gaps.iter().map(|gap| gap.comment(2)).collect();
+        let indent = 2;
+        let mut text: String = self.gaps.iter().map(|gap| gap.comment(indent)).collect();
         text.push_str(&format!("{prefix}{}:\n", yaml::text(&self.name)));
         for line in &self.body {
             text.push_str(&format!("{prefix}  {line}\n"));
@@ -106,7 +108,8 @@ impl<'a> DvcImporter<'a> {
         let stages = &self.project.stages;
         let scripts: BTreeSet<String> =
             stages.iter().flat_map(|stage| self.scripts(stage)).collect();
-        let code = CodeIndex::new(self.root, &self.repository.files, &scripts, &[]);
+        let input_paths = [];
+        let code = CodeIndex::new(self.root, &self.repository.files, &scripts, &input_paths);
         stages
             .iter()
             .enumerate()
@@ -134,9 +137,10 @@ impl<'a> DvcImporter<'a> {
 
         for script in &scripts {
             let text = read_text(self.root, script).unwrap_or_default();
-            let advice = saving::checkpoint_advice(script, &text, &[]);
+            let path_arguments = [];
+            let advice = saving::checkpoint_advice(script, &text, &path_arguments);
             // The script's paths are relative to its working directory, and `dvc.yaml` may override
-            // them. One that is also a declared output is certain.
+            // them. Only a checkpoint directory inside a declared output is certainly right.
             let is_declared = |folder: &String| {
                 stage.folder.is_empty() && stage.outputs.iter().any(|path| is_within(folder, path))
             };

@@ -3,17 +3,17 @@
 use super::super::{RESULTS_SNIPPET, yaml};
 use super::metric;
 use super::results::{self, ResultsLocation};
-use super::{DEFAULT_MODEL_DIR, PipelineComposer, ResultsFormat};
+use super::{DEFAULT_MODEL_DIR, KEY_INDENT, PipelineComposer, ResultsFormat};
 use crate::repository::Script;
-use crate::role::{OptionRole, role};
+use crate::role::{OptionRole, WRITES_NO_MODEL, role};
 
 impl PipelineComposer<'_> {
     pub(super) fn write_eval(&mut self, script: &Script) {
         self.stage = "eval";
         let model_option =
-            script.options.iter().find(|option| role(option, false) == OptionRole::Model);
+            script.options.iter().find(|option| role(option, WRITES_NO_MODEL) == OptionRole::Model);
         let folder = self.model_folder.clone().unwrap_or_else(|| DEFAULT_MODEL_DIR.into());
-        let mut line = self.build_command(script, false);
+        let mut line = self.build_command(script, WRITES_NO_MODEL);
         let mut model_destination = String::new();
         let mut command_prefix = String::new();
         match model_option {
@@ -51,7 +51,10 @@ impl PipelineComposer<'_> {
         if results_format == ResultsFormat::Examples
             && let Some(columns) = metric::column_mapping(script)
         {
-            self.add_gap(4, &format!("check the guessed columns of the results: {columns}"));
+            self.add_gap(
+                KEY_INDENT,
+                &format!("check the guessed columns of the results: {columns}"),
+            );
             self.write_line("    results:");
             if let Some(results) = &results {
                 self.write_line(&format!("      files: {}", yaml::text(results)));
@@ -66,7 +69,7 @@ impl PipelineComposer<'_> {
             // `results:` key for that.
             None if results_format == ResultsFormat::Examples => {}
             None => {
-                self.add_gap(4, &format!(
+                self.add_gap(KEY_INDENT, &format!(
                     "{} does not write per-example results, which a gate needs: add the three lines shown in \
                      runyard.yaml, then uncomment the gate",
                     script.path

@@ -6,12 +6,12 @@ use runyard_pipeline::variable_suffix;
 
 use super::super::command::ScriptCommandLine;
 use super::super::{MOUNT_BYTES, yaml};
-use super::{PipelineComposer, is_file, last_component, paths_overlap};
+use super::{KEY_INDENT, PipelineComposer, is_file, last_component, paths_overlap};
 use crate::options::{OptionType, ScriptOption};
 use crate::paths::is_relative;
 use crate::python::PyValue;
 use crate::repository::{DataPath, MODEL_EXTENSIONS, MissingData, Script, is_within};
-use crate::role::{OptionRole, is_path_option, role};
+use crate::role::{OptionRole, WRITES_NO_MODEL, is_path_option, role};
 
 impl PipelineComposer<'_> {
     /// Returns the value for a model option: the model directory, or the file in it that the script
@@ -208,7 +208,7 @@ impl PipelineComposer<'_> {
         let referenced_data: Vec<&DataPath> =
             data.iter().filter(|data| script.references_data_path(&data.path)).collect();
         let has_data_option =
-            script.options.iter().any(|option| role(option, false) == OptionRole::Data);
+            script.options.iter().any(|option| role(option, WRITES_NO_MODEL) == OptionRole::Data);
         let references_data =
             |script: &Script| data.iter().any(|data| script.references_data_path(&data.path));
         let inputs: Vec<DataPath> = if !referenced_data.is_empty() {
@@ -261,14 +261,14 @@ impl PipelineComposer<'_> {
         }
     }
 
-    /// Records gaps for the data that a stage would not find.
+    /// Adds `TODO` comments for the data that a stage would not find.
     fn report_missing_data(&mut self, script: &Script, missing: &[&MissingData]) {
         let name = &script.path;
         for MissingData { path, .. } in missing {
             if !self.is_commented_out {
                 self.uploads.insert(path.clone());
             }
-            self.add_gap(4, &format!(
+            self.add_gap(KEY_INDENT, &format!(
                 "`{path}` does not exist, but {name} reads it: unless the script downloads it, create it and \
                  uncomment its input"
             ));
@@ -280,7 +280,7 @@ impl PipelineComposer<'_> {
         if !name.contains('/')
             && let Some(path) = script.literals.iter().find(is_outside)
         {
-            self.add_gap(4, &format!(
+            self.add_gap(KEY_INDENT, &format!(
                 "{name} uses `{path}`, which is outside the working directory of a stage: use a path inside \
                  it, with an input if the data must exist"
             ));
@@ -319,7 +319,7 @@ impl PipelineComposer<'_> {
             "      # To upload it instead: {{ from: {file}, at: {destination} }}"
         ));
         self.write_line(&format!("      {name}: {{ from: {mount}, at: {destination} }}"));
-        self.add_gap(6, &format!(
+        self.add_gap(KEY_INDENT + 2, &format!(
             "`{}` ({size}) is mounted: make it available at the same path on the nodes, or upload it with \
              `file:`",
             data.path

@@ -1,12 +1,12 @@
 //! Infers where the training script writes its model, and adapts the command so that the model ends
 //! up in one directory.
 
-use super::{DEFAULT_MODEL_DIR, PipelineComposer, is_file, last_component};
+use super::{DEFAULT_MODEL_DIR, KEY_INDENT, PipelineComposer, is_file, last_component};
 use crate::options::ScriptOption;
 use crate::paths::is_relative;
 use crate::python::{PyValue, calls};
 use crate::repository::{MODEL_EXTENSIONS, Script};
-use crate::role::{OptionRole, role};
+use crate::role::{OptionRole, WRITES_MODEL, WRITES_NO_MODEL, role};
 
 /// Where a script writes its model.
 #[derive(Debug, Default)]
@@ -55,11 +55,14 @@ impl PipelineComposer<'_> {
             };
         }
 
-        let mut location =
-            match script.options.iter().find(|option| role(option, true) == OptionRole::Out) {
-                Some(option) => location_from_option(script, option),
-                None => self.infer_model_location_from_paths(script),
-            };
+        let mut location = match script
+            .options
+            .iter()
+            .find(|option| role(option, WRITES_MODEL) == OptionRole::Out)
+        {
+            Some(option) => location_from_option(script, option),
+            None => self.infer_model_location_from_paths(script),
+        };
         if uses_hydra {
             // Otherwise Hydra may change into a timestamped directory, and the output would go
             // there.
@@ -114,7 +117,7 @@ impl PipelineComposer<'_> {
                 };
                 let name = &script.path;
                 self.add_gap(
-                    4,
+                    KEY_INDENT,
                     &format!("check that {name} writes to `{path}`, which {eval} reads"),
                 );
                 path
@@ -145,7 +148,7 @@ impl PipelineComposer<'_> {
                 .is_some_and(|(_, extension)| MODEL_EXTENSIONS.contains(&extension))
         };
         let default = eval.options.iter().find_map(|option| match &option.default {
-            Some(PyValue::Text(path)) if role(option, false) == OptionRole::Model => {
+            Some(PyValue::Text(path)) if role(option, WRITES_NO_MODEL) == OptionRole::Model => {
                 Some(path.as_str())
             }
             _ => None,
@@ -165,7 +168,7 @@ impl PipelineComposer<'_> {
     /// Returns all paths that a script writes, whether hard-coded or as option defaults.
     pub(super) fn written_paths(&self, script: &Script) -> Vec<String> {
         let options = script.options.iter().filter_map(|option| match &option.default {
-            Some(PyValue::Text(path)) if role(option, true) == OptionRole::Out => {
+            Some(PyValue::Text(path)) if role(option, WRITES_MODEL) == OptionRole::Out => {
                 Some(path.clone())
             }
             // The positional arguments of a data preparation script are often an input path and an

@@ -2,9 +2,9 @@
 
 use super::super::yaml;
 use super::metric;
-use super::{DEFAULT_MODEL_DIR, PipelineComposer, ResultsFormat, comment_out};
+use super::{DEFAULT_MODEL_DIR, PipelineComposer, ResultsFormat, STAGE_INDENT, comment_out};
 use crate::repository::Script;
-use crate::role::{OptionRole, role};
+use crate::role::{OptionRole, WRITES_NO_MODEL, role};
 
 impl PipelineComposer<'_> {
     pub(super) fn write_gate(&mut self) {
@@ -27,15 +27,15 @@ impl PipelineComposer<'_> {
              examples.");
         self.has_gate = self.results_format != ResultsFormat::Nothing && chosen_metric.is_some();
         match (self.results_format, chosen_metric) {
-            // The evaluation's gap says what to do.
+// The `TODO` in the `eval` stage already says what to do.
             (ResultsFormat::Nothing, _) => {}
             (_, None) => self.add_gap(
-                2,
+                STAGE_INDENT,
                 "cannot determine which metrics the results have: list them with `runyard results check \
                  FILE`, set the check to one of them, then uncomment the gate",
             ),
             (_, Some(metric)) => self.add_gap(
-                2,
+                STAGE_INDENT,
                 &format!(
                     "the bounds on `{metric}` are placeholders: set the value that a model must reach{}",
                     if against.is_empty() { "" } else { ", and how much worse than the champion it may be" }
@@ -49,8 +49,9 @@ impl PipelineComposer<'_> {
         let name = self.name;
         self.stage = "serve";
 
-        let has_option =
-            |option_role| script.options.iter().any(|option| role(option, false) == option_role);
+        let has_option = |option_role| {
+            script.options.iter().any(|option| role(option, WRITES_NO_MODEL) == option_role)
+        };
         let listens_on_port = script.contains("PORT")
             || script.launch_command.contains("$PORT")
             || has_option(OptionRole::Port);
@@ -67,9 +68,9 @@ impl PipelineComposer<'_> {
         };
 
         self.is_commented_out = obstacle.is_some();
-        let mut line = self.build_command(script, false);
+        let mut line = self.build_command(script, WRITES_NO_MODEL);
         for option in &script.options {
-            match (role(option, false), &self.model_folder) {
+            match (role(option, WRITES_NO_MODEL), &self.model_folder) {
                 (OptionRole::Port, _) => line.pass_option(script, option, "\"$PORT\""),
                 (OptionRole::Host, _) => line.pass_option(script, option, "\"$HOST\""),
                 (OptionRole::Model, Some(folder)) => {
@@ -97,10 +98,13 @@ impl PipelineComposer<'_> {
         self.write_line("\n  # Serves the champion behind the gateway. Rolls back automatically if the error rate is \
              too high.");
         if readiness_path(script).is_none() {
-            self.add_gap(2, "no health endpoint was found: set `ready:` to a path that answers GET with status 200");
+            self.add_gap(STAGE_INDENT, "no health endpoint was found: set `ready:` to a path that answers GET with status 200");
         }
         let Some(obstacle) = obstacle else { return self.text.push_str(&block) };
-        self.add_gap(2, &format!("{} {obstacle}; then uncomment the stage `serve`", script.path));
+        self.add_gap(
+            STAGE_INDENT,
+            &format!("{} {obstacle}; then uncomment the stage `serve`", script.path),
+        );
         self.text.push_str(&comment_out(&block));
     }
 

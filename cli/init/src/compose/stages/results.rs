@@ -7,7 +7,7 @@ use crate::options::ScriptOption;
 use crate::paths::is_relative;
 use crate::python::PyValue;
 use crate::repository::Script;
-use crate::role::{OptionRole, is_per_example_name, role};
+use crate::role::{OptionRole, WRITES_NO_MODEL, is_per_example_name, role};
 
 /// Where an evaluation writes its results, and in what format.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,8 +22,11 @@ pub(super) struct ResultsLocation {
 
 /// Infers the results location, and adds the necessary output options to `line`.
 pub(super) fn infer_location(script: &Script, line: &mut ScriptCommandLine) -> ResultsLocation {
-    let output_options: Vec<&ScriptOption> =
-        script.options.iter().filter(|option| role(option, false) == OptionRole::Out).collect();
+    let output_options: Vec<&ScriptOption> = script
+        .options
+        .iter()
+        .filter(|option| role(option, WRITES_NO_MODEL) == OptionRole::Out)
+        .collect();
     // Prefer per-example rows to flat metrics: of several output options, choose one that suggests
     // rows.
     let results_option = output_options

@@ -3,7 +3,7 @@
 use runyard_pipeline::{Args, WandbSweep};
 
 use super::super::yaml;
-use super::PipelineComposer;
+use super::{KEY_INDENT, PipelineComposer};
 use crate::repository::Script;
 
 /// A command longer than this many bytes gets one line for each argument.
@@ -17,7 +17,7 @@ impl PipelineComposer<'_> {
 
         self.write_line("  search:");
         for message in &sweep.gaps {
-            self.add_gap(4, message);
+            self.add_gap(KEY_INDENT, message);
         }
         self.report_wandb_calls(sweep, script);
         self.write_sweep_command(sweep);
@@ -31,7 +31,7 @@ impl PipelineComposer<'_> {
         let gpu = if needs_gpu { "gpu: 1, " } else { "" };
         self.write_line(&format!("    resources: {{ {gpu}cpu: 1 }}"));
 
-        self.add_gap(4, "a trial's files are discarded: declare its model under `outputs:` to use `search.best.model`");
+        self.add_gap(KEY_INDENT, "a trial's files are discarded: declare its model under `outputs:` to use `search.best.model`");
         self.write_line("    # outputs: { model: { path: out, type: model } }");
         self.write_line("    tune:");
         for line in &sweep.tune {
@@ -39,10 +39,10 @@ impl PipelineComposer<'_> {
         }
     }
 
-    /// Records gaps for what a script expects from the W&B agent and server.
+    /// Adds `TODO` comments for what a script expects from the W&B agent and server.
     fn report_wandb_calls(&mut self, sweep: &WandbSweep, script: Option<&Script>) {
         if let (Some(program), None) = (&sweep.program, script) {
-            self.add_gap(4, &format!(
+            self.add_gap(KEY_INDENT, &format!(
                 "cannot read {program} in this directory, so its data was not detected: check its path, and \
                  declare the data under `inputs:`"
             ));
@@ -51,14 +51,14 @@ impl PipelineComposer<'_> {
         let script_contains = |word: &str| script.is_some_and(|script| script.contains(word));
         if !script_contains("RUNYARD_METRICS") {
             self.add_gap(
-                4,
+                KEY_INDENT,
                 "`wandb.log` does not reach Runyard: also append the metric to the file `$RUNYARD_METRICS` as \
                  JSON lines, such as {\"loss\": 0.1, \"step\": 3}",
             );
         }
         if script.is_none() || script_contains("wandb.config") || script_contains("run.config") {
             self.add_gap(
-                4,
+                KEY_INDENT,
                 "no W&B agent fills in `wandb.config`: the program must take its values from its arguments \
                  or from `$RUNYARD_PARAM_NAME`",
             );
@@ -68,7 +68,7 @@ impl PipelineComposer<'_> {
     fn write_sweep_command(&mut self, sweep: &WandbSweep) {
         let command = sweep.run.join(" ");
         if sweep.run.is_empty() {
-            self.add_gap(4, "the sweep has no `program` or `command`: put your command in `run:`, and add `args: flags`");
+            self.add_gap(KEY_INDENT, "the sweep has no `program` or `command`: put your command in `run:`, and add `args: flags`");
             self.write_line("    run: echo \"put your command in runyard.yaml\" >&2 && exit 1");
         } else if command.len() <= ONE_LINE_BYTES_MAX
             || command.contains(|c: char| !c.is_ascii() || c.is_control())

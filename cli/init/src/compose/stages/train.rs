@@ -2,8 +2,9 @@
 
 use super::super::yaml;
 use super::model_dir::ModelLocation;
-use super::{PipelineComposer, paths_overlap};
+use super::{KEY_INDENT, PipelineComposer, paths_overlap};
 use crate::repository::{Script, is_within};
+use crate::role::WRITES_MODEL;
 use crate::saving::checkpoint_advice;
 
 impl PipelineComposer<'_> {
@@ -25,7 +26,7 @@ impl PipelineComposer<'_> {
             location.command_prefix = format!("mkdir -p {folder} && ");
         }
 
-        let mut line = self.build_command(script, true);
+        let mut line = self.build_command(script, WRITES_MODEL);
         if let Some((option, value)) = &location.argument {
             line.pass_option(script, option, value);
         }
@@ -42,8 +43,8 @@ impl PipelineComposer<'_> {
         let environment = &self.repository.environment;
         let needs_gpu =
             environment.uses_gpu || environment.file.is_none() && script.contains("cuda");
-        // One CPU is what each `dev` agent offers on a two-core host. Memory is left unset, because
-        // a low guess would kill the stage.
+        // One CPU is what each agent of `runyard dev` offers on a two-core host. Memory is left
+        // unset, because a low guess would kill the stage.
         self.write_line(&format!(
             "    resources: {{ {}cpu: 1 }}",
             if needs_gpu { "gpu: 1, " } else { "" }
@@ -56,7 +57,7 @@ impl PipelineComposer<'_> {
             self.write_line(&format!("    outputs: {{ model: {{ path: {path}, type: model }} }}"));
         } else {
             let name = &script.path;
-            self.add_gap(4, &match conflicting_folder {
+            self.add_gap(KEY_INDENT, &match conflicting_folder {
                 Some(folder) => format!(
                     "{name} writes its model to `{folder}`, which also holds code or data, and a stage starts \
                      with its output paths empty: declare the model's own file or directory under `outputs:`"
@@ -111,14 +112,14 @@ impl PipelineComposer<'_> {
         };
         match advice.folder {
             Some(folder) if self.is_in_use(script, &folder) || overlaps_data(&folder) => self.add_gap(
-                4,
+                KEY_INDENT,
                 &format!(
                     "`{folder}` holds both checkpoints and code or data: save the checkpoints in a directory \
                      of their own and declare it as `checkpoint:`"
                 ),
             ),
             folder => {
-                advice.gap.iter().for_each(|message| self.add_gap(4, message));
+                advice.gap.iter().for_each(|message| self.add_gap(KEY_INDENT, message));
                 folder.iter().for_each(|path| self.write_line(&format!("    checkpoint: {}", yaml::text(path))));
             }
         }

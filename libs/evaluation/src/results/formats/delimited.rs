@@ -21,12 +21,12 @@ pub(super) fn read(
     is_tsv: bool,
 ) -> Result<RawTable, ResultsError> {
     let mut records = header::detect(source, text, is_tsv)?;
-    let text_bytes = source.budget.text_bytes;
+    let text_bytes_before = source.budget.text_bytes;
     let mut table = match read_table(source, records.clone()) {
         // The file may be one of those that join their cells with tabs and quote nothing.
         Err(error @ ResultsError::Syntax { line, .. }) if records.dialect.delimiter == b'\t' => {
             records.dialect.quoting = false;
-            source.budget.text_bytes = text_bytes;
+            source.budget.text_bytes = text_bytes_before;
             let mut table = read_table(source, records.clone()).map_err(|_| error)?;
             table.warnings.push(format!(
                 "{}: quotes are read as ordinary characters, because line {line} does not follow \

@@ -16,7 +16,7 @@ use super::ParsedFile;
 use super::source::Source;
 use crate::results::error::ResultsError;
 
-/// Reads a sequence of values. `is_lines` says that the file's name promises rows.
+/// Reads a sequence of values. `is_lines` says that the file is named `.jsonl` or `.ndjson`.
 pub(super) fn read(
     source: &mut Source<'_>,
     text: &str,

@@ -116,7 +116,8 @@ fn read_group(
 ) -> Result<(), ResultsError> {
     let mut leaves = Vec::new();
     for chunk in chunks {
-        let pages = SerializedPageReader::new(Arc::clone(bytes), chunk, rows, None)
+        let page_locations = None;
+        let pages = SerializedPageReader::new(Arc::clone(bytes), chunk, rows, page_locations)
             .map_err(|error| damaged(source, error))?;
         let pages = CheckedPages { pages, column: chunk.column_descr_ptr() };
         let reader = get_column_reader(chunk.column_descr_ptr(), Box::new(pages));

@@ -103,16 +103,14 @@ pub(super) fn convert(
     delimiter: u8,
 ) -> Result<(), ResultsError> {
     let is_code = |name: &str| {
-        name == INDEX_COLUMN
-            || source.is_id(name)
-            || source.is_named(name, &["cluster_id", "target_hash"], &["cluster_id", "target_hash"])
+        // These roles' keys in `columns:` are also their conventional column names.
+        let roles = ["cluster_id", "target_hash"];
+        name == INDEX_COLUMN || source.is_id(name) || source.is_named(name, &roles, &roles)
     };
     let is_label = |name: &str| {
-        source.is_named(
-            name,
-            &["y_true", "target", "label", "y_pred", "prediction"],
-            &["y_true", "y_pred"],
-        )
+        let conventional_names = ["y_true", "target", "label", "y_pred", "prediction"];
+        let roles = ["y_true", "y_pred"];
+        source.is_named(name, &conventional_names, &roles)
     };
 
     if !table.columns.values().any(|column| column.contains(',')) {
@@ -131,7 +129,7 @@ pub(super) fn convert(
     let has_points = any_column(&|_, counts| !counts.is_text() && counts.has(&[Shape::Point]));
 
     // Targets and predictions must stay comparable, so either both are converted or neither is.
-    // Between commas they are more often lists of classes than numbers.
+    // In a comma-separated file, `1,5` is more often a list of classes than a number.
     let keeps_labels = delimiter == b','
         || any_column(&|name, counts| {
             is_label(name)

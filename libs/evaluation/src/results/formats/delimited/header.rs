@@ -41,8 +41,8 @@ pub(super) fn detect<'a>(
 
     fits.sort_unstable();
     let delimiter = match fits[..] {
-        [.., (second_fit, second_delimiter), (best_fit, delimiter)]
-            if second_fit == best_fit && best_fit.0 =>
+        [.., (second_fit, second_delimiter), (best_fit @ (rows_match_header, _), delimiter)]
+            if second_fit == best_fit && rows_match_header =>
         {
             return Err(source.error(format!(
                 "both {:?} and {:?} could separate the columns; quote the names in the header, or \
@@ -126,7 +126,8 @@ impl Header {
             names.insert(0, String::new());
         }
 
-        // pandas calls an index `Unnamed: 0` once it has read it back; a newer one only counts rows.
+        // pandas calls an index `Unnamed: 0` once it has read it back. If the file was then written
+        // with another index, that one only counts rows.
         let index = names.iter().position(|name| name == "Unnamed: 0");
         let index = index.or_else(|| names.first().is_some_and(String::is_empty).then_some(0));
         let column = |(position, name): (usize, String)| {

@@ -22,7 +22,7 @@ pub(in crate::results::formats) fn add_fields_of_objects(
     let parents: Vec<String> = parents.map(|(name, _)| name.clone()).collect();
 
     for parent in parents {
-        let text_bytes = source.budget.text_bytes;
+        let text_bytes_before = source.budget.text_bytes;
         let fields = fields(source, &parent, &table.columns[&parent]).and_then(|fields| {
             source.check_size(table.rows, table.columns.len() + fields.columns.len())?;
             match fields.columns.keys().find(|name| table.columns.contains_key(*name)) {
@@ -34,7 +34,7 @@ pub(in crate::results::formats) fn add_fields_of_objects(
         match fields {
             Ok(mut fields) => table.columns.append(&mut fields.columns),
             Err(error) => {
-                source.budget.text_bytes = text_bytes;
+                source.budget.text_bytes = text_bytes_before;
                 let parent = shorten(&parent);
                 table
                     .warnings

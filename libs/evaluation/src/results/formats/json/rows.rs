@@ -37,7 +37,7 @@ impl Rows {
         };
         self.next_column = index + 1;
 
-        let column = &mut self.columns[index].1;
+        let (_, column) = &mut self.columns[index];
         let cell = value.cell(&mut self.buffer);
         if column.len() <= self.rows {
             column.resize(self.rows, CellKind::Null);

@@ -18,7 +18,7 @@ pub(super) fn read(
     text: &str,
     object: Json<'_>,
 ) -> Result<Option<RawTable>, ResultsError> {
-    // A table has few keys, unless each is a row; then the first ones show that.
+    // A table has few keys, unless each key is a row; then the first keys suffice to recognize it.
     let entries: Vec<Entry<'_>> = object.entries().take(10_000).collect();
     let get = |key: &str| entries.iter().find(|(name, _)| name == key).map(|(_, value)| *value);
     let list = |key: &str| get(key).filter(|value| value.is_list());
@@ -122,8 +122,8 @@ fn read_column<'a>(
 
 /// Reads `{"id": […], "correct": […]}`.
 fn read_lists(source: &mut Source<'_>, entries: &[Entry<'_>]) -> Result<RawTable, ResultsError> {
-    let first_name = &entries[0].0;
-    let rows = entries[0].1.items().count();
+    let (first_name, first_list) = &entries[0];
+    let rows = first_list.items().count();
     source.check_size(rows, entries.len())?;
 
     let mut columns = Vec::new();
@@ -172,6 +172,7 @@ fn read_objects(
         (true, false) => read_columns_by_index(source, entries).map(Some),
         (false, true) => {
             let mut rows = Rows::default();
+            // An object's items are its keys and values in turn.
             let mut items = object.items();
             while let Some((key, row)) = items.next().zip(items.next()) {
                 rows.set(source, INDEX_COLUMN, key)?;
@@ -188,6 +189,7 @@ fn read_columns_by_index(
     entries: &[Entry<'_>],
 ) -> Result<RawTable, ResultsError> {
     let (first_name, cells) = &entries[0];
+    // An object's items are its keys and values in turn.
     let rows = cells.items().count() / 2;
     source.check_size(rows, entries.len())?;
 

@@ -13,7 +13,8 @@ pub(super) struct Json<'a>(&'a str);
 impl<'a> Json<'a> {
     /// Validates and returns the value that starts at `position`.
     pub(super) fn parse(text: &'a str, position: usize) -> Result<Self, SyntaxError> {
-        Ok(Self(&text[position..end_of_value(text.as_bytes(), position, 0)?]))
+        let depth = 0;
+        Ok(Self(&text[position..end_of_value(text.as_bytes(), position, depth)?]))
     }
 
     pub(super) fn text(self) -> &'a str {
@@ -98,7 +99,7 @@ impl<'a> Json<'a> {
             out.push(']');
         } else if self.is_object() {
             let mut entries: Vec<_> = self.entries().collect();
-            entries.sort_by(|a, b| a.0.cmp(&b.0));
+            entries.sort_by(|(key_a, _), (key_b, _)| key_a.cmp(key_b));
             out.push('{');
             for (index, (key, value)) in entries.iter().enumerate() {
                 out.push_str(if index == 0 { "" } else { "," });

@@ -82,7 +82,8 @@ pub(super) fn check_chunk(
     Ok(())
 }
 
-/// Returns the decompressed size of the pages, if they agree with the chunk's metadata.
+/// Returns the decompressed size of the pages, if they agree with the chunk's metadata. With
+/// `inflate`, also decompresses each gzip page to verify its declared size.
 fn check_pages(bytes: &[u8], chunk: &ColumnChunkMetaData, inflate: bool) -> Option<usize> {
     let to_usize = |value: i64| usize::try_from(value).ok();
     let start = to_usize(chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()))?;
