@@ -57,7 +57,8 @@ fn find_dataset<'a>(
     })
 }
 
-/// Checks where the data of an in-place version lies. Empty text means that the store holds it.
+/// Validates the location of an in-place version, whose data stays in a bucket or on a mount. Empty
+/// text means that the blob store holds the data.
 fn parse_in_place(text: String) -> Result<Option<String>, Status> {
     if text.is_empty() {
         return Ok(None);
@@ -110,6 +111,7 @@ impl Datasets for DatasetsService {
         let Some((number, existed)) =
             new_version.add(&self.ctx.replicated, &self.ctx.store, Box::new(command)).await?
         else {
+            // With `check_only`, nothing is added.
             return Ok(Response::new(AddDatasetResponse::default()));
         };
         principal.audit_details.set_subject(format!("{name}@{number}"));
@@ -176,12 +178,9 @@ impl Datasets for DatasetsService {
         propose_idempotent(&self.ctx.replicated, principal.idempotency_key, command).await?;
 
         let view = self.ctx.replicated.local_view();
-        Ok(Response::new(view::with_version_page(
-            &view.state,
-            find_dataset(&view.state, &project, &name)?,
-            0,
-            0,
-        )))
+        let dataset = find_dataset(&view.state, &project, &name)?;
+        let (from_newest, no_limit) = (0, 0);
+        Ok(Response::new(view::with_version_page(&view.state, dataset, from_newest, no_limit)))
     }
 
     async fn remove(

@@ -39,12 +39,14 @@ fn visible_node(ctx: &ServerContext, state: &State, node: &entity::Node, grants:
     let is_visible = |key: &WorkerKey| grants.role_in(Some(&key.attempt.task.project)).is_some();
     let workers = node.workers.iter().filter(|key| is_visible(key));
     message.workers = workers.map(view::worker_name).collect();
+    // `awaited` lists the workers that a drain waits for, and `wedged` those that cannot be killed.
     message.awaited.retain(|awaited| message.workers.contains(&awaited.key));
     message.wedged.retain(|wedged| message.workers.contains(&wedged.key));
 
     if grants.everywhere.is_none() {
         message.orphans.clear();
-        message.health = view::health(node, "", &message.wedged);
+        let no_disk_owners = "";
+        message.health = view::health(node, no_disk_owners, &message.wedged);
     }
 
     for device in &mut message.devices {

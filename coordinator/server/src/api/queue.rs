@@ -150,10 +150,11 @@ fn entry(state: &State, queued: &QueuedTask<'_>, is_hidden: bool) -> QueueEntry 
         0 => "normal",
         1.. => "high",
     };
+    let (_, user) = state.usage_account(&task.key);
     QueueEntry {
         task: task.key.to_string(),
         project: task.key.project.to_string(),
-        user: state.usage_account(&task.key).1,
+        user,
         priority: priority.to_owned(),
         resources: Some(resources_message(&task.resources)),
         nodes: task.nodes,

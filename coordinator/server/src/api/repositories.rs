@@ -41,7 +41,7 @@ impl RepositoriesService {
         Self { ctx }
     }
 
-    /// Responds with the repository and its decisions.
+    /// Responds with the repository and its recent decisions on whether a commit starts a run.
     async fn details_response(&self, key: &RepositoryRef) -> Result<Response<Repository>, Status> {
         // The status is read first, so the state holds everything that its last poll recorded.
         let poll_status = self.ctx.repositories.status(key);
@@ -92,7 +92,12 @@ impl Repositories for RepositoriesService {
         authentication::request_principal(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let repositories = view.state.ci.repositories.iter().filter(|(key, _)| key.0 == project);
+        let repositories = view
+            .state
+            .ci
+            .repositories
+            .iter()
+            .filter(|((repository_project, _), _)| *repository_project == project);
         let items = repositories
             .map(|(key, repository)| {
                 view::summary(&view.state, repository, self.ctx.repositories.status(key))
@@ -121,7 +126,7 @@ impl Repositories for RepositoriesService {
 
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         if find(&view.state, &key)?.paused {
-            let name = &key.1;
+            let (_, name) = &key;
             return Err(Status::failed_precondition(format!(
                 "cannot poll repository `{name}`: it is paused; an operator can resume it with \
                  `runyard repos resume {name}`"

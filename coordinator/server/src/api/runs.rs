@@ -310,7 +310,8 @@ impl Runs for RunsService {
         let is_stale_read = request.metadata().contains_key(STALE_READ_HEADER.as_str());
         let request = request.into_inner();
         let request = LogsRequest { follow: request.follow && !is_stale_read, ..request };
-        let ctx = if request.system {
+        let wants_agent_logs = request.system;
+        let ctx = if wants_agent_logs {
             self.ctx.clone()
         } else {
             self.ctx.with_archived(&request.project, &request.target).await?

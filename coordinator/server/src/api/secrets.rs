@@ -73,9 +73,10 @@ pub(super) async fn set(
 
     let view = ctx.replicated.local_view();
     let secret = view.state.secrets.get(&secret_id);
+    let (_, name) = &secret_id;
     secret
-        .map(|secret| secret_info(&secret_id.1, secret))
-        .ok_or_else(|| Status::not_found(format!("secret {} no longer exists", secret_id.1)))
+        .map(|secret| secret_info(name, secret))
+        .ok_or_else(|| Status::not_found(format!("secret {name} no longer exists")))
 }
 
 pub(super) async fn remove(

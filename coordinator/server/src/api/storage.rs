@@ -29,7 +29,8 @@ use tonic::{Request, Response, Status};
 use self::job::{JobStream, StorageJob};
 use crate::context::ServerContext;
 
-/// Maximum number of requests that scan the store at once. Each holds a project's roots in memory.
+/// Maximum number of requests that scan the store at once. Each holds all of a project's blob
+/// references in memory.
 const SCANS_MAX: usize = 2;
 
 /// Implements the `Storage` gRPC service.

@@ -42,7 +42,7 @@ impl SweepsService {
         let ctx = self.ctx.with_archived(&project, &run).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
 
-        // The importance of thousands of trials takes too long for an async task.
+        // Computing parameter importance over thousands of trials takes too long for an async task.
         let read_task = blocking(move || {
             let run = names::run(&view.state, &names::project(&project)?, &run)?;
             read(&view.state, run, &find(&view.state, run, &stage)?)

@@ -65,9 +65,10 @@ pub(super) fn grants(grants: &Grants) -> Vec<Grant> {
 /// Converts a user to a response. If `project` is set, shows only the user's grants for it, so that
 /// grants elsewhere are not revealed.
 fn user_message(user: &entity::User, project: Option<&ProjectName>) -> User {
+    let role_cap = None;
     let visible_grants = match project {
         None => grants(&user.grants),
-        Some(_) => grants(&user.grants.restricted_to(None, project)),
+        Some(_) => grants(&user.grants.restricted_to(role_cap, project)),
     };
     User {
         name: user.name.clone(),
@@ -121,7 +122,7 @@ pub(super) async fn create_token(
     principal: Principal,
     request: CreateTokenRequest,
 ) -> Result<CreateTokenResponse, Status> {
-    let binding = request.binding.map(binding).transpose()?.unwrap_or_default();
+    let binding = request.binding.map(parse_binding).transpose()?.unwrap_or_default();
     if !binding.is_empty() && request.kind != "agent" {
         return Err(Status::invalid_argument("only an agent token can have node settings"));
     }
@@ -196,7 +197,8 @@ pub(super) async fn create_token(
     Ok(CreateTokenResponse { token, id, expires_ms })
 }
 
-fn binding(requested: NodeBinding) -> Result<JoinBinding, Status> {
+/// Parses the settings that an agent token gives to the node that joins with it.
+fn parse_binding(requested: NodeBinding) -> Result<JoinBinding, Status> {
     let NodeBinding { labels, networks, devices, taints } = requested;
     for (key, value) in &labels {
         Price::check_label(key, value)

@@ -2,12 +2,12 @@
 
 use prost::Message;
 
-/// How many bytes of versions one response holds: half of a message.
+/// How many bytes of versions one response holds: half of the gRPC message size limit.
 pub(super) const PAGE_BYTES: usize = 2 << 20;
 
 /// Takes versions, which come newest first with their numbers, until `count_max` of them or
-/// `bytes_max` are reached. Returns at least one, oldest first, and the `before` of the next page,
-/// or else 0.
+/// `bytes_max` are reached. Returns at least one, oldest first, and the version number below which
+/// the next page starts, or 0 if this is the last page.
 pub(super) fn page<M: Message>(
     versions: impl Iterator<Item = (u64, M)>,
     count_max: usize,

@@ -34,11 +34,12 @@ pub(crate) struct BaseContext {
     pub(super) read_model: Arc<ReadModel>,
     pub(super) metric_summaries: Arc<SummaryCache>,
     pub(super) identity: Arc<ClusterIdentity>,
+    /// The git commit that this binary was built from.
     pub(super) commit: &'static str,
     /// Open on every peer, so that a new leader's index is nearly up to date. Only the leader
     /// writes.
     pub(super) store: Arc<BlobStore>,
-    /// The tracking store of the term in which this coordinator leads.
+    /// The MLflow tracking store of the term in which this coordinator leads.
     pub(super) leader_tracking: Arc<ArcSwapOption<TrackingStore>>,
     pub(super) server_identity: Arc<ServerIdentity>,
     pub(super) audit: Arc<AuditLog>,
@@ -74,6 +75,7 @@ impl BaseContext {
         if self.blob_migration.is_outdated(&view.state) {
             return Err(ServerError::NotLeading("the blobs have been moved".to_owned()));
         }
+        // The packs that garbage collection has marked for deletion must not be used again.
         let condemned = controllers::collect::condemned::by_project(&view.state);
         drop(view);
         takeover?;

@@ -22,19 +22,19 @@ pub(super) fn shared_location(config: &ServerConfig) -> Result<Option<BlobLocati
     Ok(startup_location(&config.dir, flag.transpose()?)?)
 }
 
-/// Opens the shared store, or else the coordinator's own. Also returns the number of the move that
-/// filled it.
+/// Opens the shared store, or else the coordinator's own. Also returns the sequence number of the
+/// blob migration (`runyard cluster move-blobs`) that filled it.
 pub(super) fn open(
     data_dir: &Path,
     identity: &ServerIdentity,
     shared: Option<BlobLocation>,
     state: &State,
-    is_alone: bool,
+    is_sole_member: bool,
 ) -> Result<(BlobStore, u64), ServerError> {
     let setup = SharedDirSetup {
         data_dir,
         cluster_id: &identity.group,
-        is_sole_member: is_alone,
+        is_sole_member,
         has_blobs: has_blobs(state),
         move_number: state.blob_move.number,
     };
@@ -48,7 +48,8 @@ pub(super) fn open(
     };
 
     let is_new_cluster = state.events.is_empty() && state.tokens.is_empty();
-    if location.folder().is_none()
+    let is_bucket = location.folder().is_none();
+    if is_bucket
         && !state.supports_buckets_and_blob_moves()
         && !is_new_cluster
         && recorded_location(data_dir)?.as_ref() != Some(&location)

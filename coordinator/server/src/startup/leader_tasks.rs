@@ -34,16 +34,19 @@ pub(super) async fn start_leader_tasks(
     runyard_ci::start(&ci::context(ctx), tracker, term_stop);
     let summaries = crate::api::experiments::summaries::run(ctx.clone(), term_stop.clone());
     drop(task::spawn("metric summaries", tracker.track_future(summaries)));
-    let closed =
-        close_tracking(ctx.tracking.clone(), Arc::clone(&base.leader_tracking), term_stop.clone());
-    drop(task::spawn("tracking", tracker.track_future(closed)));
+    let hold_tracking = hold_tracking_for_term(
+        ctx.tracking.clone(),
+        Arc::clone(&base.leader_tracking),
+        term_stop.clone(),
+    );
+    drop(task::spawn("tracking", tracker.track_future(hold_tracking)));
 
     routes(ctx, base)
 }
 
-/// Keeps a leader's tracking store in `slot` until its term ends, then closes it. A standalone
-/// coordinator can still commit at that point.
-async fn close_tracking(
+/// Keeps a leader's MLflow tracking store in `slot` until its term ends, then closes it. A
+/// standalone coordinator can still commit the store's buffered writes at that point.
+async fn hold_tracking_for_term(
     tracking: TrackingStore,
     slot: Arc<ArcSwapOption<TrackingStore>>,
     term_stop: CancellationToken,

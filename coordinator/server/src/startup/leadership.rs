@@ -1,5 +1,8 @@
 //! Starts and stops the leader's work as leadership changes: blob writes, agent sessions and
 //! controllers.
+//!
+//! A new leader first *takes over*: it catches up on the state and becomes the writer of the blob
+//! store, which is a shared directory or an S3 bucket.
 
 use std::pin::pin;
 use std::sync::OnceLock;

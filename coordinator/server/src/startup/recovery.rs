@@ -26,7 +26,7 @@ use crate::metrics::counters::EventCounters;
 /// A coordinator that has replayed its WAL and opened its blob store, but serves nothing yet.
 pub(super) struct RecoveredServer {
     pub(super) store: BlobStore,
-    /// The number of the blob move that filled `store`.
+    /// The sequence number of the blob migration that filled `store`.
     pub(super) store_number: u64,
     pub(super) consensus: ConsensusHandle,
     /// The status of `consensus` after the replay.
@@ -101,15 +101,15 @@ pub(super) async fn recover(
     for note in &status.repair_notes {
         tracing::warn!(%note, "issue found at startup");
     }
-    let is_alone = status.members.is_sole_member(PeerId(identity.peer));
-    if shared_location.is_none() && !is_alone {
+    let is_sole_member = status.members.is_sole_member(PeerId(identity.peer));
+    if shared_location.is_none() && !is_sole_member {
         return Err(ServerError::MissingSharedStore { dir: config.dir.clone() });
     }
 
     let identity = Arc::new(identity);
     let opening = {
         let (dir, identity) = (config.dir.clone(), Arc::clone(&identity));
-        blocking(move || blob_store::open(&dir, &identity, shared_location, &state, is_alone))
+        blocking(move || blob_store::open(&dir, &identity, shared_location, &state, is_sole_member))
     };
     match opening.await.map_err(ServerError::task_failed("opening the blob store"))? {
         Ok((store, store_number)) => Ok(RecoveredServer {

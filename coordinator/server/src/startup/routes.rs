@@ -102,7 +102,7 @@ pub(crate) fn blobs(ctx: &ServerContext) -> BlobsServer<BlobService> {
 
 /// Builds the gRPC services for users and agents.
 pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
-    let mlflow_calls = runyard_mlflow::calls(&mlflow::context(ctx));
+    let worker_mlflow_calls = runyard_mlflow::calls(&mlflow::context(ctx));
     tonic::service::Routes::from(axum::Router::new())
         .add_service(
             RunsServer::new(RunsService::new(ctx.clone()))
@@ -143,7 +143,7 @@ pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(
-            AgentServer::new(AgentService::new(ctx.session_context(), mlflow_calls))
+            AgentServer::new(AgentService::new(ctx.session_context(), worker_mlflow_calls))
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
 }

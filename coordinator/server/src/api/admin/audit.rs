@@ -27,6 +27,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 type AuditEntryStream = Pin<Box<dyn Stream<Item = Result<AuditEntry, Status>> + Send>>;
 
+/// Streams this coordinator's entries, or those of the whole cluster if `request.group` is set.
 pub(crate) fn serve(
     ctx: &ServerContext,
     request: AuditRequest,

@@ -51,10 +51,10 @@ impl io::Write for BackupStreamWriter {
 /// Streams a backup of `view`, which is at most `age_ms` stale.
 ///
 /// Views are immutable, so the backup is consistent however slowly it is read. Only a few chunks
-/// are in memory at a time. The permit `permit` is released when the backup ends.
+/// are in memory at a time. `permit` is released when the backup ends.
 ///
-/// The last chunk says how long the backup's blobs are kept. That takes a `hold` from before `view`
-/// was read.
+/// The last chunk says how long the backup's blobs are kept. They are kept only if `hold`, which
+/// holds off garbage collection, was acquired before `view` was read.
 pub(crate) fn save(
     ctx: ServerContext,
     view: Arc<StateView>,
@@ -100,7 +100,8 @@ pub(crate) fn save(
     receiver
 }
 
-/// Stores a copy of the backup, which collection finds. Returns until when it is kept.
+/// Stores a copy of the backup in the blob store, so that garbage collection keeps the blobs that
+/// it references. Returns until when the copy is kept.
 async fn store_copy(
     ctx: ServerContext,
     view: Arc<StateView>,

@@ -236,9 +236,14 @@ impl CaRotation<'_> {
             key: state.encryption_key_number(),
             principal: self.principal.clone(),
         };
-        propose_idempotent(&self.ctx.replicated, None, Command::SetAuthorities(Box::new(command)))
-            .await
-            .map(drop)
+        let idempotency_key = None;
+        propose_idempotent(
+            &self.ctx.replicated,
+            idempotency_key,
+            Command::SetAuthorities(Box::new(command)),
+        )
+        .await
+        .map(drop)
     }
 
     /// Checks that all coordinators and, unless `force` is set, all nodes trust the new CA. The

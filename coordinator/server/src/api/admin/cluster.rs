@@ -22,6 +22,7 @@ pub(crate) async fn cluster_status(
     let consensus = ctx.replicated.status();
     let view = ctx.replicated.local_view();
     let cluster = &ctx.identity;
+    let (version_supported_by_all, _) = versions::supported_state_versions(&view.state);
 
     Ok(StatusResponse {
         version: VERSION.to_owned(),
@@ -41,7 +42,7 @@ pub(crate) async fn cluster_status(
         started_ms: cluster.started_ms,
         peers: admin::peer_views(&ctx.cluster_context()),
         age_ms: ctx.replicated.age_ms(),
-        known_state_version: versions::supported_state_versions(&view.state).0,
+        known_state_version: version_supported_by_all,
         grants: users::grants(&principal.grants),
         log_disk: ctx.disks.wal_status(consensus.disk),
         blobs_disk: ctx.disks.blob_status(),

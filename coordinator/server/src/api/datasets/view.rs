@@ -73,7 +73,8 @@ pub(super) fn list_item(state: &State, dataset: &Dataset) -> Option<v1::Dataset>
     Some(v1::Dataset { versions: vec![latest], ..summary(state, dataset) })
 }
 
-/// Converts a dataset with one page of its versions. `before` and `limit` are 0 if there is none.
+/// Converts a dataset with up to `limit` of its versions numbered below `before`. For both, 0 means
+/// no bound.
 pub(super) fn with_version_page(
     state: &State,
     dataset: &Dataset,

@@ -57,8 +57,9 @@ async fn read_target(
     read.await.map_err(grpc_status::task_failed("read curves"))?
 }
 
-/// Removes the task from the key of each metric that needs none. Whole runs all keep it if one of
-/// them needs it, so that a run that failed before its second stage still lines up with the others.
+/// Shortens a metric's key from `train:loss` to `loss` if only one task of its target reports it.
+/// Targets that are whole runs all keep the long key if one of them needs it, so that a run that
+/// failed before its second stage still lines up with the others.
 fn shorten_keys(items: &mut [ComparedRun]) {
     let is_run =
         |item: &ComparedRun| item.summary.as_ref().is_some_and(|summary| summary.run.is_some());

@@ -22,13 +22,16 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 const METRICS_PER_READ: usize = 16;
 /// The number of points from which a curve is selected.
 const SAMPLE_POINTS: usize = 16_384;
+/// The task name for the values of an MLflow run, which are not qualified by a task.
+const NO_TASK: &str = "";
 
 /// Returns whether `target` has the form of an MLflow run's ID, which no other target has.
 pub(super) fn is_run_id(target: &str) -> bool {
     target.len() == 32 && target.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Returns the project's tracking data, or else a note: runs are listed even without a blob store.
+/// Returns the project's tracking data, or a note for the user on why it is missing. Pipeline runs
+/// are listed even while the blob store is down.
 pub(super) async fn snapshot_or_note(data: &ProjectTracking) -> Result<TrackingSnapshot, String> {
     let reason = match tokio::time::timeout(LOAD_TIMEOUT, data.snapshot()).await {
         Ok(Ok(snapshot)) => return Ok(snapshot),
@@ -38,7 +41,8 @@ pub(super) async fn snapshot_or_note(data: &ProjectTracking) -> Result<TrackingS
     Err(format!("parameters that were logged through MLflow are left out: {reason}"))
 }
 
-/// Adds the parameters of each source's top-level MLflow runs, from its last attempt that has any.
+/// Adds the parameters that the tasks behind `values` logged in their top-level MLflow runs. Each
+/// task contributes those of its last attempt that logged any.
 pub(super) fn add_logged_params(snapshot: &TrackingSnapshot, values: &mut RunValues) {
     for (name, source) in &values.sources {
         let mut runs = snapshot.active_runs_of_task(source);
@@ -70,8 +74,8 @@ pub(super) fn logged_by(
 
 pub(super) fn search_row(snapshot: &TrackingSnapshot, run: &TrackedRun) -> SearchRow {
     let mut values = RunValues::default();
-    run.params.iter().for_each(|(key, value)| values.params.insert("", key, value.clone()));
-    run.metrics.iter().for_each(|(key, last)| values.metrics.insert("", key, last.value));
+    run.params.iter().for_each(|(key, value)| values.params.insert(NO_TASK, key, value.clone()));
+    run.metrics.iter().for_each(|(key, last)| values.metrics.insert(NO_TASK, key, last.value));
 
     let experiment =
         snapshot.experiment(&run.experiment_id).map(|experiment| experiment.name.clone());
@@ -123,7 +127,8 @@ pub(super) async fn compared_run(
     })?;
 
     let names = run.metrics.keys().enumerate();
-    let names = names.filter(|(index, name)| *index < query.curves_max || query.is_named("", name));
+    let names =
+        names.filter(|(index, name)| *index < query.curves_max || query.is_named(NO_TASK, name));
     let names: Vec<String> = names.map(|(_, name)| name.clone()).collect();
     let children = snapshot.active_children(id).into_iter().take(query.mlflow_runs_max);
     let mut compared = ComparedRun {
@@ -134,7 +139,7 @@ pub(super) async fn compared_run(
     };
     drop(snapshot);
 
-    let curves_with_points = names.iter().filter(|name| query.wants_points("", name)).count();
+    let curves_with_points = names.iter().filter(|name| query.wants_points(NO_TASK, name)).count();
     let limit = query.points_per_curve(query.points_max, curves_with_points);
     for names in names.chunks(METRICS_PER_READ) {
         let series = data.points(id, names).await.map_err(grpc_status::tracking)?;
@@ -164,7 +169,7 @@ fn curve(name: &str, points: &[MetricPoint], query: &CurveQuery, limit: usize) -
     }
 
     let sample = if query.steps.is_some() { &zoomed_sample } else { &full_sample };
-    let points = if query.wants_points("", name) {
+    let points = if query.wants_points(NO_TASK, name) {
         sample.select(&CurveQuery::ALL_STEPS, limit)
     } else {
         Vec::new()

@@ -60,7 +60,7 @@ pub(super) async fn search(
         }
 
         let page = search.finish().map_err(|error| match notes.first() {
-            // The name may be among what was left out.
+            // The search may name a parameter or metric that only the missing data has.
             Some(note) => Status::failed_precondition(format!("{error} (but {note})")),
             None => invalid(error),
         })?;

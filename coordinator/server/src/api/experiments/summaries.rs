@@ -1,4 +1,6 @@
-//! Summarizes the series of attempts that have ended, so that their first comparison is quick.
+//! Summarizes the metric series of ended attempts, so that their first comparison is quick.
+//!
+//! An agent *seals* a series by storing it in the blob store, one segment at a time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -41,6 +43,7 @@ pub(crate) async fn run(ctx: ServerContext, stop: CancellationToken) {
     stop.run_until_cancelled(work).await;
 }
 
+/// Reads the task's curves, which leaves their summary in the cache.
 fn summarize(ctx: &ServerContext, key: &TaskKey) {
     let view = ctx.replicated.local_view();
     let Some(task) = view.state.tasks.get(key) else { return };
@@ -65,7 +68,8 @@ impl EndedTasks {
 
     /// Returns the tasks whose series are now worth summarizing.
     fn take_sealed(&mut self, state: &State) -> Vec<TaskKey> {
-        for (number, event) in state.events.range((self.last_event.0, self.last_event.1 + 1)..) {
+        let (log_index, position) = self.last_event;
+        for (number, event) in state.events.range((log_index, position + 1)..) {
             self.last_event = *number;
             if let EventKind::AttemptFinished { task, .. } = &event.kind {
                 self.waiting_since.insert(task.clone(), Instant::now());

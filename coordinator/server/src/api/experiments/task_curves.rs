@@ -170,10 +170,10 @@ impl ComparedRunBuilder<'_> {
             query.points_per_curve(query.points_max / self.task_count, requested_curves().count());
 
         let steps = query.steps.clone().unwrap_or(CurveQuery::ALL_STEPS);
-        let may_parse = query.steps.is_some()
+        let may_read_detail = query.steps.is_some()
             && curves.bytes() <= query.detail_bytes_max / self.task_count as u64;
         let coarse_names = requested_curves()
-            .filter(|(_, curve)| may_parse && curve.sample.is_too_coarse(&steps, limit));
+            .filter(|(_, curve)| may_read_detail && curve.sample.is_too_coarse(&steps, limit));
         let coarse_names: Vec<&str> = coarse_names.map(|(name, _)| name.as_str()).collect();
         let detail = target.reader().read_detail(&curves, &coarse_names, &steps, limit);
         let detail = detail.map_err(curve_status)?;

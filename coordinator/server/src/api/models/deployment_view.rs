@@ -96,7 +96,8 @@ fn rollout(deployment: &Deployment, revision: &Revision, now: DurationMs) -> v1:
     }
 }
 
-/// Returns each signal as the gateway with the most evidence reports it.
+/// Returns each signal that gateways watch for a regression, as reported by the gateway with the
+/// most evidence of one.
 fn signals(reports: &[RevisionReport]) -> Vec<v1::WatchSignal> {
     let mut strongest: Vec<v1::WatchSignal> = Vec::new();
     for signal in reports.iter().flat_map(|report| &report.signals) {

@@ -148,7 +148,8 @@ fn older_events(
     project: &ProjectName,
     subjects: &BTreeSet<String>,
 ) -> BTreeMap<EventNumber, Arc<Event>> {
-    if state.events_floor == (0, 0) {
+    let state_has_all_events = state.events_floor == (0, 0);
+    if state_has_all_events {
         return BTreeMap::new();
     }
 

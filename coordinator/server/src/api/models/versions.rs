@@ -62,6 +62,7 @@ pub(super) async fn add(
     let Some((number, existed)) =
         new_version.add(&ctx.replicated, &ctx.store, Box::new(command)).await?
     else {
+        // With `check_only`, nothing is added.
         return Ok(AddModelResponse::default());
     };
 

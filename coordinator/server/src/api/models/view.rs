@@ -11,6 +11,9 @@ use crate::api::version_pages::PAGE_BYTES;
 use crate::api::version_pages::page;
 use crate::context::ServerContext;
 
+/// The value of `before` that selects the page with the newest versions.
+const FROM_NEWEST: u64 = 0;
+
 pub(super) fn version(state: &State, model: &Model, version: &ModelVersion) -> v1::ModelVersion {
     let task = version.task.as_ref();
     let run = task.and_then(|task| task.run());
@@ -45,7 +48,7 @@ pub(super) fn version(state: &State, model: &Model, version: &ModelVersion) -> v
 
 /// Converts a model with as many of its newest versions as fit in a response.
 pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
-    with_version_page(state, model, 0, PAGE_BYTES)
+    with_version_page(state, model, FROM_NEWEST, PAGE_BYTES)
 }
 
 /// Converts a project's models. Versions are left out only if they do not all fit in a response,
@@ -58,7 +61,7 @@ pub(super) fn list_items(state: &State, project: &ProjectName) -> Vec<v1::Model>
     let fits = sizes.try_fold(PAGE_BYTES, |remaining, size| remaining.checked_sub(size)).is_some();
 
     let bytes_max = if fits { PAGE_BYTES } else { PAGE_BYTES / models().count() };
-    models().map(|model| with_version_page(state, model, 0, bytes_max)).collect()
+    models().map(|model| with_version_page(state, model, FROM_NEWEST, bytes_max)).collect()
 }
 
 /// Converts a model with `bytes_max` of its versions below `before`, or of its newest if that is 0.
@@ -155,7 +158,9 @@ fn describe_undone_release(state: &State, task: &Task) -> Option<String> {
             && release.gate.as_ref().is_some_and(|(gate, _)| gate == stage)
     })?;
 
-    let ReleaseStatus { state: outcome, detail, .. } = state.release_status(release, None);
+    let only_deployment = None;
+    let ReleaseStatus { state: outcome, detail, .. } =
+        state.release_status(release, only_deployment);
     let outcome = match outcome {
         "rolled_back" => "rolled back",
         "rejected" | "superseded" | "stopped" => outcome,

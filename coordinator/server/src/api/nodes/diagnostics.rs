@@ -25,6 +25,7 @@ pub(super) async fn run_host_checks(
             "cannot run host checks: the agent on node {node} is not connected"
         ))
     };
+    // Setting `way` would ask for a connectivity probe instead of the host checks.
     let request = |ticket| to_agent::Message::Check(CheckRequest { ticket, way: None });
     let mut ticket = ctx
         .check_reports

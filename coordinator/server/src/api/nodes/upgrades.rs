@@ -44,7 +44,7 @@ pub(crate) async fn begin(
         ));
     }
 
-    let _guard = ctx.store.guard();
+    let _collection_guard = ctx.store.guard();
     let binaries = check_binaries(ctx, request.programs.clone()).await?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let nodes = select_nodes(&view.state, &request)?;

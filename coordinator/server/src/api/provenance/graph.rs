@@ -34,7 +34,7 @@ pub(super) fn trace(
         let consumers = records.consumers();
         graph.downstream = records
             .reachable_nodes(&subject, |item| consumers.get(item).cloned().unwrap_or_default());
-        graph.unrecorded_versions = records.unrecorded_since(&subject);
+        graph.unrecorded_versions = records.count_newer_without_lineage(&subject);
     }
 
     for nodes in [&mut graph.upstream, &mut graph.downstream] {
@@ -137,12 +137,12 @@ impl ProjectRecords<'_> {
     }
 
     /// Counts the model versions that are newer than `subject` and have no recorded inputs.
-    fn unrecorded_since(&self, subject: &LineageItem) -> u64 {
+    fn count_newer_without_lineage(&self, subject: &LineageItem) -> u64 {
         let Some(subject) = self.model_version(subject) else { return 0 };
         let models = self.state.models.values().filter(|model| model.project == *self.project);
         let versions = models.flat_map(|model| model.versions.iter());
         versions
-            .filter(|version| is_unrecorded(version) && version.created_at > subject.created_at)
+            .filter(|version| predates_lineage(version) && version.created_at > subject.created_at)
             .count() as u64
     }
 
@@ -183,7 +183,7 @@ impl ProjectRecords<'_> {
                     node.run = run_of(version.task.as_ref());
                     node.principal = version.principal.clone();
                     node.pin = version.root.to_string();
-                    node.unrecorded = is_unrecorded(version);
+                    node.unrecorded = predates_lineage(version);
                 }
                 "model"
             }
@@ -219,7 +219,7 @@ fn id(item: &LineageItem) -> String {
 }
 
 /// Returns whether the version is from before state version 4, which records owners and inputs.
-fn is_unrecorded(version: &ModelVersion) -> bool {
+fn predates_lineage(version: &ModelVersion) -> bool {
     version.principal.is_empty()
 }
 

@@ -27,7 +27,8 @@ pub(super) async fn add(
     principal: Principal,
     request: SetRepositoryRequest,
 ) -> Result<RepositoryRef, Status> {
-    store_settings(ctx, principal, request, true).await
+    let is_new = true;
+    store_settings(ctx, principal, request, is_new).await
 }
 
 pub(super) async fn update(
@@ -35,7 +36,8 @@ pub(super) async fn update(
     principal: Principal,
     request: SetRepositoryRequest,
 ) -> Result<RepositoryRef, Status> {
-    store_settings(ctx, principal, request, false).await
+    let is_new = false;
+    store_settings(ctx, principal, request, is_new).await
 }
 
 pub(super) async fn propose(
@@ -89,7 +91,7 @@ async fn store_settings(
     settings::check_secrets(state, &key, &settings)?;
     probe(ctx, state, &key, &settings).await.map_err(|Problem { error, remedy }| {
         let verb = if is_new { "add" } else { "change" };
-        let name = &key.1;
+        let (_, name) = &key;
         Status::failed_precondition(format!("cannot {verb} repository `{name}`: {error}; {remedy}"))
     })?;
     drop(view);
@@ -122,8 +124,9 @@ async fn probe(
     settings: &RepositorySettings,
 ) -> Result<(), Problem> {
     let access = &ctx.repository_access;
+    let (project, _) = key;
     if let (Some(name), Some(_)) = (&settings.credential, settings.forge)
-        && access.secret(state, &key.0, name)?.contains("PRIVATE KEY-----")
+        && access.secret(state, project, name)?.contains("PRIVATE KEY-----")
     {
         return Err(Problem::new(
             format!("secret {name} is an SSH key, but the forge's API needs an access token"),

@@ -15,6 +15,7 @@ pub(super) fn summary(
     let key = (repository.project.clone(), repository.name.clone());
     let undelivered = state.ci.outbox.keys().filter(|item| item.repository() == Some(&key)).count();
     let problems = status.problems.into_iter().chain(status.delivery_problem);
+    let has_pending_poll = status.served < status.requested;
 
     v1::Repository {
         project: repository.project.to_string(),
@@ -25,7 +26,7 @@ pub(super) fn summary(
         added_ms: repository.added_at.0,
         default_branch: repository.default_branch.clone().unwrap_or_default(),
         polled_ms: status.polled_ms,
-        polling: !repository.paused && (status.polled_ms == 0 || status.served < status.requested),
+        polling: !repository.paused && (status.polled_ms == 0 || has_pending_poll),
         problems: problems
             .map(|problem| v1::RepositoryProblem { error: problem.error, remedy: problem.remedy })
             .collect(),
@@ -36,7 +37,7 @@ pub(super) fn summary(
     }
 }
 
-/// Returns a repository with its decisions, newest first.
+/// Returns a repository with its decisions on whether a commit starts a run, newest first.
 pub(super) fn details(
     state: &State,
     repository: &Repository,

@@ -7,8 +7,8 @@ use runyard_state::entity::{Role, SubmittedFile, TriggerDeclaration, TriggerOwne
 use runyard_state::{DataTriggerChange, State};
 use runyard_types::{PipelineName, ProjectName};
 
-/// Returns the change that the file asks for. Only a run of the whole pipeline that may promote
-/// speaks for the pipeline.
+/// Returns the change that the pipeline file asks for. A partial run or one with `--no-promote`
+/// changes nothing.
 pub(super) fn requested_change(
     state: &State,
     project: &ProjectName,
@@ -21,7 +21,7 @@ pub(super) fn requested_change(
     }
 
     let Some(declaration) = TriggerDeclaration::from_pipeline(pipeline) else {
-        // Without a trigger to withdraw, the submission must suit an older state version.
+        // Withdraw only a trigger that exists: an older state version refuses any trigger change.
         let key = (project.clone(), TriggerOwner::Submitted(pipeline.name.clone()));
         return state
             .data_triggers

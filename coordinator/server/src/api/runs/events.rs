@@ -1,4 +1,7 @@
 //! Streams events, starting at a given event number.
+//!
+//! An event number is a Raft log index and a position among that entry's events; `(0, 0)` precedes
+//! all events. The state drops old events, which are then read from the read model or the archive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +26,7 @@ const BATCH_EVENTS_MAX: usize = 1_000;
 /// Minimum interval between reads of the state when following. A burst of changes then costs one
 /// read, however many watchers there are.
 const READ_INTERVAL: Duration = Duration::from_millis(20);
-/// Minimum interval between bookmarks.
+/// Minimum interval between bookmarks: empty events that tell the client the current log index.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the events that `token` is authorized to see. With `follow`, continues until the client
@@ -56,7 +59,7 @@ pub(super) async fn events(
         changes.mark_unchanged();
         let view = ctx.replicated.local_view();
         let index = view.index;
-        let floor = view.state.events_floor;
+        let last_dropped = view.state.events_floor;
         let grants = authentication::current_token_grants(&view.state, &token);
         let batch = view.state.events.range(next_number..).take(BATCH_EVENTS_MAX);
         let batch: Vec<_> = batch.map(|(number, event)| (*number, Arc::clone(event))).collect();
@@ -64,7 +67,7 @@ pub(super) async fn events(
         // memory.
         drop(view);
 
-        if may_read_history && floor != (0, 0) && next_number <= floor {
+        if may_read_history && last_dropped != (0, 0) && next_number <= last_dropped {
             let history_page = lookup::events(
                 &ctx.history_context(),
                 &project,
@@ -90,8 +93,8 @@ pub(super) async fn events(
             }
         }
 
-        if next_number != (0, 0) && next_number <= floor {
-            return drop(sender.send(Err(not_retained(floor))).await);
+        if next_number != (0, 0) && next_number <= last_dropped {
+            return drop(sender.send(Err(not_retained(last_dropped))).await);
         }
 
         let is_batch_full = batch.len() == BATCH_EVENTS_MAX;
@@ -145,9 +148,9 @@ fn is_selected(
         && authorization::may_see_event(grants, event)
 }
 
-/// Returns the error for a stream that needs events up to `floor`, which the state has dropped.
-fn not_retained(floor: EventNumber) -> Status {
-    let (index, n) = floor;
+/// Returns the error for a stream that needs events up to `last_dropped`, which the state has dropped.
+fn not_retained(last_dropped: EventNumber) -> Status {
+    let (index, n) = last_dropped;
     Status::out_of_range(format!(
         "events up to {index}.{n} are no longer retained on this coordinator; list again and resume \
          from {}",
@@ -165,7 +168,7 @@ async fn tail_start(
 ) -> EventNumber {
     let view = ctx.replicated.local_view();
     let limit = request.limit as usize;
-    let floor = view.state.events_floor;
+    let last_dropped = view.state.events_floor;
     let grants = authentication::current_token_grants(&view.state, token);
 
     let in_state = view
@@ -175,8 +178,8 @@ async fn tail_start(
         .rev()
         .filter(|(_, event)| is_selected(event, project, &request.subject, &grants));
     let in_state: Vec<EventNumber> = in_state.take(limit).map(|(number, _)| *number).collect();
-    let first_in_state = in_state.last().copied().unwrap_or((floor.0, floor.1 + 1));
-    if in_state.len() == limit || floor == (0, 0) {
+    let first_in_state = in_state.last().copied().unwrap_or((last_dropped.0, last_dropped.1 + 1));
+    if in_state.len() == limit || last_dropped == (0, 0) {
         return first_in_state;
     }
     drop(view);

@@ -189,6 +189,7 @@ async fn send_agent_logs(
     for node in &nodes {
         match read(node).await {
             Ok(true) => {}
+            // The client has disconnected.
             Ok(false) => return Ok(()),
             Err(error) => result = result.and(Err(error)),
         }
@@ -277,7 +278,10 @@ fn tasks_including_replicas<'a>(
 
 /// Returns whether a task failed or ended in an error. A trial also fails if it has no finite score.
 fn has_failed(state: &State, task: &Task) -> bool {
-    let trial = || TrialSummary::from_task(task, state.tune_of(task)?.1, state.clock.wall);
+    let trial = || {
+        let (_, tune) = state.tune_of(task)?;
+        TrialSummary::from_task(task, tune, state.clock.wall)
+    };
     matches!(task.state, TaskState::Failed | TaskState::Error)
         || task.trial().is_some()
             && trial().is_some_and(|summary| summary.status == TrialStatus::Failed)
@@ -318,8 +322,8 @@ fn attempt_number(task: &Task, target: &ResolvedTarget<'_>, request: &LogsReques
     }
 }
 
-/// Returns an offset that is followed by at least `lines` sealed lines. The client trims the
-/// excess.
+/// Returns an offset that is followed by at least `lines` lines in the stored segments of the log.
+/// The client trims the excess.
 fn tail_offset(ctx: &ServerContext, worker: &WorkerKey, lines: u64) -> Result<u64, Status> {
     let view = ctx.replicated.local_view();
     let Some((_, worker_state)) = view.state.worker(worker) else { return Ok(0) };

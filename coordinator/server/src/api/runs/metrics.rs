@@ -51,7 +51,8 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
         response.used.extend(device_usage(task));
 
         let (curves, note) = target.curves(task, selection)?;
-        // After a retry, expired series must not hide those that are kept. They have their last value.
+        // After a retry, some tasks may have expired series and others not. Fail only if none is
+        // retained; otherwise an expired series is shown as its last value.
         let has_expired_series = curves.expiry.is_some() && !task.result.metrics.is_empty();
         if has_expired_series
             && !has_retained_series

@@ -3,7 +3,8 @@
 use runyard_pipeline::{Pipeline, Stage, StageKind};
 use runyard_state::entity::promoted_alias;
 
-/// Returns a warning for each gate in `partial` whose release stops short of a deploy stage of `full`.
+/// Returns a warning for each gate in `partial` that moves an alias whose deploy stage is only in
+/// `full`, the pipeline before stages were selected.
 pub(super) fn omitted_deploy_warnings(partial: &Pipeline, full: &Pipeline) -> Vec<String> {
     partial.stages.iter().filter_map(|gate| warning(partial, full, gate)).collect()
 }

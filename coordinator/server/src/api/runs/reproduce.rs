@@ -41,7 +41,7 @@ pub(crate) async fn reproduce(
     let new_run = Arc::new(reproducing_run(&view.state, run, task, version).map_err(refusal_for)?);
 
     storage_quota::check_storage_quota(&ctx.replicated, &ctx.store, project)?;
-    let _guard = ctx.store.guard();
+    let _collection_guard = ctx.store.guard();
     let check = blocking({
         let ctx = ctx.clone();
         let new_run = Arc::clone(&new_run);
@@ -54,7 +54,9 @@ pub(crate) async fn reproduce(
         key: Uid(ulid::Ulid::generate()),
         request: Digest::of(version_name.as_bytes()),
     };
-    let command = full_submission(&new_run).into_command(idempotency, Default::default(), true, 0);
+    let (no_cache, priority) = (true, 0);
+    let command =
+        full_submission(&new_run).into_command(idempotency, Default::default(), no_cache, priority);
     let command = Command::SubmitRun(Box::new(SubmitRun { git: new_run.git.clone(), ..command }));
     view.state.admits(&command).map_err(|refusal| refused(&refusal))?;
     let run = match propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await? {

@@ -45,7 +45,7 @@ pub(super) async fn resubmit(
     }
 
     storage_quota::check_storage_quota(&ctx.replicated, &ctx.store, &run.project)?;
-    let _guard = ctx.store.guard();
+    let _collection_guard = ctx.store.guard();
     let submission = blocking({
         let ctx = ctx.clone();
         let run = Arc::clone(&run);
@@ -65,7 +65,8 @@ pub(super) async fn resubmit(
         request: Digest::of(run.uid.to_string().as_bytes()),
     };
     // Use the cache even if the original run disabled it, so that successful work is not repeated.
-    let command = submission.into_command(idempotency, Default::default(), false, run.priority);
+    let no_cache = false;
+    let command = submission.into_command(idempotency, Default::default(), no_cache, run.priority);
     let retry_of = ctx
         .replicated
         .local_view()
@@ -81,8 +82,8 @@ pub(super) async fn resubmit(
     }
 }
 
-/// Checks that an earlier run's code and inputs have not been collected. Under a guard, this also
-/// keeps them until a new run refers to them. Blocks.
+/// Checks that an earlier run's code and inputs have not been garbage-collected. If the caller holds
+/// the store's collection guard, this also keeps them until a new run refers to them. Blocks.
 pub(crate) fn check_still_stored(ctx: &ServerContext, run: &Run) -> Result<(), Status> {
     let code = run.code_root.map(|root| ("code".to_owned(), root));
     let files = run.files.iter().map(|(path, root)| (format!("input `file:{path}`"), *root));

@@ -71,7 +71,7 @@ pub(super) async fn submit(
     let git = request.git.clone().unwrap_or_default();
     let SubmitRequest { no_cache, priority, .. } = request;
 
-    // Keeps collection away from the code and files between their check and the commit.
+    // Keeps the code and files from being garbage-collected until the run is committed.
     let _guard = ctx.store.guard();
     let blocking_ctx = ctx.clone();
     // Parse on a blocking thread: a hostile file takes a bounded but significant time.
@@ -181,10 +181,12 @@ pub(super) fn check(
     request: &SubmitRequest,
     blobs: BlobRequirement,
 ) -> Result<ValidatedSubmission, Status> {
-    check_pinned(ctx, request, blobs, &BTreeMap::new())
+    let no_pins = BTreeMap::new();
+    check_pinned(ctx, request, blobs, &no_pins)
 }
 
-/// Like [`check`], with the versions of some inputs given, as for a run that new data starts.
+/// Like [`validate_submission`], with the versions of some inputs given in `pins`, as for a run that
+/// new data starts.
 pub(crate) fn check_pinned(
     ctx: &ServerContext,
     request: &SubmitRequest,
@@ -226,7 +228,7 @@ pub(crate) fn validate(
         request,
         file_name(request),
     );
-    // The run does not need them, and without them it also suits an older state version.
+    // The run does not need the triggers, and an older state version would refuse them.
     pipeline.triggers = Default::default();
 
     let mut warnings: Vec<String> =

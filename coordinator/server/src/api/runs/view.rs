@@ -210,7 +210,8 @@ fn task_state_label(state: &State, task: &Task, last_attempt: Option<&Attempt>) 
     }
 }
 
-/// Describes where a prefetched task is waiting.
+/// Describes where a prefetched task is waiting. Such a task is already placed on a node, and takes
+/// over the resources of its predecessor there.
 fn describe_prefetch_wait(attempt: &Attempt) -> String {
     let node = attempt.workers.first().map(|worker| worker.node.to_string()).unwrap_or_default();
     let predecessor = attempt

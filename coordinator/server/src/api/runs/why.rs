@@ -55,7 +55,7 @@ pub(super) fn why(
     let tasks = target.tasks(state);
 
     // Pick the task that holds up the others: the first queued one, else one that needs approval, else
-    // the first active one, else the first waiting one, else the decisive finished one.
+    // the first active one, else the first waiting one, else the one that determined the outcome.
     let task = tasks
         .iter()
         .find(|task| task.state == TaskState::Queued)

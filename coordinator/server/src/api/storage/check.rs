@@ -1,4 +1,7 @@
 //! Verifies the blob store, and names what its damage affects.
+//!
+//! The store keeps chunks in files called packs. A root is a tree or blob that must be kept, such
+//! as a task's output.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -8,7 +11,7 @@ use runyard_support::error_chain;
 use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
-use super::job::StorageJob;
+use super::job::{StorageJob, UNKNOWN_SIZE};
 use super::walk::roots_containing;
 use crate::context::ServerContext;
 use crate::storage_roots::{self, RootKeeper, RootsError, StorageRoot};
@@ -23,7 +26,7 @@ pub(super) fn check(
     projects: &[ProjectName],
 ) -> Result<StorageCheckReport, Status> {
     let store = &ctx.store;
-    job.begin("probing the store".to_owned(), 0)?;
+    job.begin("probing the store".to_owned(), UNKNOWN_SIZE)?;
     let mut report =
         StorageCheckReport { location: store.location().to_string(), ..Default::default() };
 
@@ -50,9 +53,9 @@ fn check_project(
     project: &ProjectName,
     report: &mut StorageCheckReport,
 ) -> Result<(), Status> {
-    job.begin(format!("reading the packs of project {project}"), 0)?;
-    let audit = match ctx.store.verify_packs(project) {
-        Ok(audit) => audit,
+    job.begin(format!("reading the packs of project {project}"), UNKNOWN_SIZE)?;
+    let verification = match ctx.store.verify_packs(project) {
+        Ok(verification) => verification,
         Err(error) => {
             report.items.push(problem(Some(project), "store", error_chain(&error)));
             return Ok(());
@@ -60,22 +63,23 @@ fn check_project(
     };
 
     // Otherwise, uploading the same content again would skip the lost chunks.
-    if let Err(error) = ctx.store.forget_lost(project, &audit) {
+    if let Err(error) = ctx.store.forget_lost(project, &verification) {
         report.items.push(problem(Some(project), "store", error_chain(&error)));
     }
-    report.packs += audit.packs;
-    report.bytes += audit.bytes;
+    report.packs += verification.packs;
+    report.bytes += verification.bytes;
 
     let mut problem_by_chunk: HashMap<Digest, usize> = HashMap::new();
     let mut problems = Vec::new();
-    for (index, pack) in audit.problems.into_iter().enumerate() {
+    for (index, pack) in verification.problems.into_iter().enumerate() {
         problem_by_chunk.extend(pack.chunks.iter().map(|chunk| (*chunk, index)));
         problems.push(StorageProblem {
             subject: pack.pack,
             ..problem(Some(project), "pack", pack.reason)
         });
     }
-    // A pack that was already gone when the store was opened has left no name.
+    // One more problem covers chunks that are in no known pack, as when their pack was already gone
+    // when the store was opened.
     let missing_data_index = problems.len();
     problems.push(problem(
         Some(project),
@@ -83,7 +87,7 @@ fn check_project(
         "referenced data is in no pack".to_owned(),
     ));
 
-    job.begin(format!("looking up the data of project {project}"), 0)?;
+    job.begin(format!("looking up the data of project {project}"), UNKNOWN_SIZE)?;
     let mut roots = BTreeSet::new();
     let mut listing = current_roots(ctx, project, &mut |root| {
         roots.insert((root.digest, root.shape));
@@ -94,6 +98,7 @@ fn check_project(
             .copied()
             .or_else(|| stored_size.is_none().then_some(missing_data_index))
     });
+    // Stop if the client has disconnected, rather than report that as damage.
     job.advance(0)?;
     let damaged_roots = damaged_roots.unwrap_or_else(|status| {
         report.items.push(problem(Some(project), "references", status.message().to_owned()));

@@ -1,4 +1,4 @@
-//! Collects projects at a user's request.
+//! Garbage-collects the blobs of projects at a user's request.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use runyard_proto::v1::{CollectStorageRequest, CollectionReport, ProjectCollecti
 use runyard_types::ProjectName;
 use tonic::Status;
 
-use super::job::StorageJob;
+use super::job::{StorageJob, UNKNOWN_SIZE};
 use crate::controllers::collect::{CollectOptions, collect_now};
 use crate::controllers::context::ControllerContext;
 
@@ -22,7 +22,7 @@ pub(super) async fn collect(
 
     let mut items = Vec::new();
     for project in projects {
-        job.begin(format!("collecting project {project}"), 0)?;
+        job.begin(format!("collecting project {project}"), UNKNOWN_SIZE)?;
         let item =
             ProjectCollection { project: project.to_string(), dry_run, ..Default::default() };
         items.push(match collect_now(&ctx, &project, CollectOptions { dry_run, grace }).await {

@@ -1,4 +1,7 @@
 //! Explains what keeps some data in the blob store, and until when.
+//!
+//! A root is a tree or blob that garbage collection must keep. Its keeper is what references it,
+//! such as a run, a model version, a cache entry or a backup.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -12,7 +15,7 @@ use runyard_support::format_utc_minute;
 use runyard_types::{AliasName, Digest, ProjectName};
 use tonic::Status;
 
-use super::job::StorageJob;
+use super::job::{StorageJob, UNKNOWN_SIZE};
 use super::walk::{roots_containing, roots_failed};
 use crate::context::ServerContext;
 use crate::storage_roots::{RootKeeper, RootSources, StorageRoot};
@@ -228,7 +231,7 @@ pub(super) fn explain(
     items: ExplainedItems,
 ) -> Result<StorageExplanation, Status> {
     let sources = RootSources::load(state, store).map_err(|error| roots_failed(&error))?;
-    job.begin(format!("listing the references of project {project}"), 0)?;
+    job.begin(format!("listing the references of project {project}"), UNKNOWN_SIZE)?;
     let visit_roots = |visit: &mut dyn FnMut(StorageRoot<'_>)| {
         sources.visit_roots(project, visit).map_err(|error| roots_failed(&error))
     };
@@ -264,7 +267,8 @@ pub(super) fn explain(
                     list.add(&root);
                 }
             })?;
-            vec![list.describe(item(digest.short(), digest, String::new()).1)]
+            let (_, stored_item) = item(digest.short(), digest, String::new());
+            vec![list.describe(stored_item)]
         }
     };
     Ok(StorageExplanation { items })

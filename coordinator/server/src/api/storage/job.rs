@@ -14,6 +14,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The `total_bytes` of a step whose size is not known in advance.
+pub(super) const UNKNOWN_SIZE: u64 = 0;
 
 pub(crate) type JobStream<T> = ReceiverStream<Result<T, Status>>;
 
@@ -25,7 +27,7 @@ pub(super) struct StorageJob {
 }
 
 impl StorageJob {
-    /// Starts a step. `total_bytes` is 0 if its size is unknown.
+    /// Starts a step. `total_bytes` may be [`UNKNOWN_SIZE`].
     pub(super) fn begin(&self, step: String, total_bytes: u64) -> Result<(), Status> {
         *self.progress.lock().unwrap_or_else(PoisonError::into_inner) =
             StorageProgress { step, done_bytes: 0, total_bytes };
@@ -47,12 +49,12 @@ impl StorageJob {
         scan_permits: Arc<Semaphore>,
         work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
-        self.begin("waiting for other storage requests".to_owned(), 0)?;
+        self.begin("waiting for other storage requests".to_owned(), UNKNOWN_SIZE)?;
         let permit = scan_permits.acquire_owned().await;
 
         let scan = blocking(move || {
             let _permit = permit;
-            self.begin("reading the kept backups".to_owned(), 0)?;
+            self.begin("reading the kept backups".to_owned(), UNKNOWN_SIZE)?;
             work(&self)
         });
         scan.await.map_err(grpc_status::task_failed("scan the blob store"))?

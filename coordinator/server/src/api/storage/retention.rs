@@ -47,7 +47,8 @@ pub(super) async fn set(
     Ok(policy(&ctx.replicated.local_view().state, project.as_ref()))
 }
 
-/// Refuses what may be a typo, which would leave the intended project's data to expire.
+/// Refuses an unknown project. Its name may be a typo, which would leave the intended project's
+/// data to expire.
 async fn check_project_exists(ctx: &ServerContext, project: &ProjectName) -> Result<(), Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     if view.state.knows_project(project) || ctx.store.project_names().contains(project) {

@@ -1,4 +1,5 @@
-//! Walks the chunks below a project's roots, for the requests that measure and check them.
+//! Walks the chunks below a project's roots (the trees and blobs that must be kept), for the
+//! requests that measure and check them.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -57,6 +58,7 @@ pub(super) fn roots_containing<C: Ord>(
     let mut shared_walk = ChunkWalk::new(store, project);
     let mut has_match = false;
     for root in roots {
+        // Fails if the client has disconnected.
         job.advance(0)?;
         visit_chunks(&mut shared_walk, *root, |chunk, stored_size| {
             has_match |= classify(chunk, stored_size).is_some()

@@ -112,6 +112,7 @@ pub(crate) fn reason(summary: &SweepSummary<'_>) -> String {
     }
 }
 
+/// Returns the tasks that repeat the best trial to confirm its score.
 fn confirmations<'a, 'b>(summary: &'a SweepSummary<'b>) -> &'a [TrialSummary<'b>] {
     summary.best.as_ref().map_or(&[], |best| &best.confirmations)
 }

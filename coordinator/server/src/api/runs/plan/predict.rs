@@ -115,7 +115,7 @@ pub(crate) fn predict(
         }
 
         for (task, resolution) in &items {
-            // A sweep that begins is as cached as its trials are.
+            // Do not count the task that begins a sweep: its trials decide whether it is cached.
             let is_sweep = state.tasks.get(task).is_some_and(|task| task.sweep().is_some());
             let is_counted = !(is_sweep && matches!(resolution, Resolution::Begin { .. }));
             if is_counted && let Some(stage) = stage_of(task) {

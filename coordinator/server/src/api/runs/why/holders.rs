@@ -12,7 +12,8 @@ use runyard_types::{Parent, ProjectName, TaskKey};
 /// Maximum number of runs listed.
 const HOLDERS_MAX: usize = 8;
 
-/// Holders by project and run. `None` stands for all projects that the caller may not read.
+/// The resources held, by project and run. The key `None` stands for all projects that the caller
+/// may not read.
 pub(super) struct HolderTotals<'a> {
     state: &'a State,
     grants: &'a Grants,
