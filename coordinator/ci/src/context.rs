@@ -45,7 +45,7 @@ pub trait CiHost: Debug + Send + Sync {
         git: Git,
     ) -> Result<SubmitRun, Status>;
 
-    /// Validates a user's submission that new data repeats, including its secrets, and returns its command. Blocks.
+    /// Validates a user's earlier submission for a data trigger's run, including its secrets, and returns its command. Blocks.
     fn validate_repeated_run(
         &self,
         request: &SubmitRequest,

@@ -1,5 +1,7 @@
-//! Starts the runs of pending data triggers. It repeats a user's submission itself, and leaves a
-//! repository's trigger to that repository's poll.
+//! Starts a run for each pending firing of a data trigger, that is, each time new data set it off.
+//!
+//! If a user's submission declared the trigger, this loop submits it again. A repository's trigger
+//! is left to that repository's poll.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,11 +44,12 @@ async fn follow_state(ctx: &CiContext) {
         let triggers = ctx.replicated.local_view().state.data_triggers.triggers.clone();
         let previously_handled_at = std::mem::take(&mut handled_at);
         for (key, trigger) in &triggers {
-            match (&key.1, &trigger.template, trigger.pending.front(), trigger.pending.back()) {
+            let (project, owner) = key;
+            match (owner, &trigger.template, trigger.pending.front(), trigger.pending.back()) {
                 // A poll handles all firings, and tries again by itself.
                 (TriggerOwner::Repository { repository, .. }, _, _, Some(newest)) => {
                     if !previously_handled_at.contains_key(&newest.number) {
-                        ctx.repositories.request_poll(&(key.0.clone(), repository.clone()));
+                        ctx.repositories.request_poll(&(project.clone(), repository.clone()));
                     }
                     handled_at.insert(newest.number, Instant::now());
                 }

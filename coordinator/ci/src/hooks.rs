@@ -126,7 +126,7 @@ fn verify(
         view.state.ci.repositories.get(&key).ok_or_else(|| with_repository("not found"))?;
     let secret = repository.settings.webhook_secret.as_ref();
     let secret = secret.ok_or_else(|| with_repository("it has no `--webhook-secret`"))?;
-    let secret = ctx.repository_access.secret(&view.state, &key.0, secret);
+    let secret = ctx.repository_access.secret(&view.state, &repository.project, secret);
     let secret = secret.map_err(|problem| with_repository(&problem.error))?;
 
     verify_webhook(secret.as_bytes(), headers, body)
@@ -137,8 +137,9 @@ fn verify(
 impl WebhookLimits {
     fn log_refusal(&self, cause: &str) {
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        if refusals.0.is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
-            refusals.1 += 1;
+        let (logged_at, suppressed) = &mut *refusals;
+        if logged_at.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
+            *suppressed += 1;
             return;
         }
 

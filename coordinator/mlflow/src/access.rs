@@ -22,7 +22,7 @@ use crate::caller::{MlflowCaller, MlflowIdentity};
 use crate::error::MlflowError;
 use crate::policy::MlflowPolicy;
 
-/// Marks a request that the authenticated `node` sent for `worker`. The MLflow routes check that the node holds it.
+/// Marks a request that the authenticated `node` sent for `worker`. The MLflow routes check that the worker is on that node.
 #[derive(Debug, Clone)]
 pub struct TunnelOrigin {
     pub node: NodeName,
@@ -51,7 +51,7 @@ pub(crate) async fn check(
             run_admitted(&ctx, policy, request, next, &mut audit_record).await
         }
         Err(error) => {
-            // Spend time only on the uploads of known callers.
+            // Read a refused upload so that its client sees the error, but only for known callers.
             if policy.rule.is_long_running && !audit_record.user.is_empty() {
                 body::discard(request.into_body()).await;
             }
@@ -68,8 +68,10 @@ pub(crate) async fn check(
 
 /// Returns the part of `path` from the first parameter of the policy's route on.
 fn path_parameters<'a>(policy: &MlflowPolicy, path: &'a str) -> Option<&'a str> {
-    let (prefix, _) = policy.rule.path.split_once(' ')?.1.split_once('{')?;
-    Some(path.split_once(prefix)?.1)
+    let (_method, route) = policy.rule.path.split_once(' ')?;
+    let (prefix, _) = route.split_once('{')?;
+    let (_, parameters) = path.split_once(prefix)?;
+    Some(parameters)
 }
 
 /// Applies admission control, and then runs the handler.

@@ -48,7 +48,7 @@ async fn locate_writable(
     match &location.owner {
         ArtifactOwner::Run(id) => check_run_id(ctx, caller, id, ChangeKind::Content).await?,
         ArtifactOwner::Model(id) => check_model_id(ctx, caller, id, ChangeKind::Content).await?,
-        // The store refuses to change a version.
+        // This is a model version's tree, which the tracking store itself refuses to change.
         ArtifactOwner::Tree(_) => {}
     }
     Ok(location)

@@ -15,7 +15,7 @@ use runyard_types::{AttemptKey, ProjectName};
 use crate::context::MlflowContext;
 use crate::error::MlflowError;
 
-/// The caller of a handler. It has already passed the call's row in `mlflow_policy`.
+/// The caller of a handler. It has already been checked against the call's row in [`crate::policy`].
 #[derive(Debug, Clone)]
 pub(crate) struct MlflowCaller {
     pub(crate) project: ProjectName,

@@ -39,7 +39,8 @@ async fn create(
 
     let name = fields.text("name")?;
     let tags = fields.key_values("tags")?;
-    let experiment = caller.tracking(&ctx).create_experiment(name, None, tags).await?;
+    let artifact_location = None;
+    let experiment = caller.tracking(&ctx).create_experiment(name, artifact_location, tags).await?;
     reply(json!({ "experiment_id": experiment.id }))
 }
 

@@ -119,7 +119,8 @@ async fn set_tags(
     request: MlflowRequest,
 ) -> MlflowResult {
     let tags = tags::from_client(request.fields().key_values("tags")?);
-    // `register_model` ends by setting this tag, and the model may come from an earlier run whose stage was cached.
+    // The client's `register_model` ends by setting this tag. Any stage that may promote may set it, because the model may
+    // come from an earlier run whose stage was cached.
     let is_registration = matches!(&tags[..], [(key, _)] if key == VERSIONS_TAG)
         && caller.stage().is_some_and(|(_, run)| run.policy.no_promote.is_none());
     if !is_registration {

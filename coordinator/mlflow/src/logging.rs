@@ -59,9 +59,9 @@ async fn set_tag(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> Result<Response, MlflowError> {
-    let tag = request.fields().key_value()?;
-    tags::check_not_origin(&tag.0)?;
-    let batch = RunBatch { tags: vec![tag], ..RunBatch::default() };
+    let (key, value) = request.fields().key_value()?;
+    tags::check_not_origin(&key)?;
+    let batch = RunBatch { tags: vec![(key, value)], ..RunBatch::default() };
     log(&ctx, &caller, request.fields().run_id()?, batch).await
 }
 
@@ -100,7 +100,7 @@ async fn log(
     RunBatch { mut metrics, params, tags }: RunBatch,
 ) -> Result<Response, MlflowError> {
     let tracking = caller.tracking(ctx);
-    // The snapshot must not outlive this block, or the write would copy the run.
+    // Runs are copied on write while a snapshot shares them, so drop the snapshot before the write.
     let is_task_metrics = {
         let snapshot = tracking.snapshot().await?;
         let run = snapshot.run(run_id)?;

@@ -17,7 +17,7 @@ const ARTIFACT_PREFIX: &str = "/api/2.0/mlflow-artifacts/artifacts/";
 /// The policy of one MLflow call.
 #[derive(Debug, Clone, Copy)]
 pub struct MlflowPolicy {
-    /// The policy for users. Its `call` is `METHOD PATH`, without `/api/VERSION/`. See [`Self::path`].
+    /// The policy for users. Its `path` is `METHOD PATH`, without `/api/VERSION/`. See [`Self::path`].
     pub rule: RpcPolicy,
     pub role: Role,
     /// Whether a stage may make the call. The handler limits a stage's changes to what its task created.
@@ -152,7 +152,8 @@ pub fn split_project(path: &str) -> Option<(&str, &str)> {
 
 /// Returns the traffic class of a request that has not been routed yet, or `None` if its path is not MLflow's.
 pub fn traffic_class(path: &str) -> Option<TrafficClass> {
-    let is_artifact = split_project(path)?.1.starts_with(ARTIFACT_PREFIX);
+    let (_project, call_path) = split_project(path)?;
+    let is_artifact = call_path.starts_with(ARTIFACT_PREFIX);
     Some(if is_artifact { TrafficClass::Stream } else { TrafficClass::Default })
 }
 

@@ -46,7 +46,7 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Memory use, as a percentage of the limit, above which the coordinator rejects new work.
 const MEMORY_FULL_PERCENT: u64 = 85;
 /// How often memory use is sampled.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One coordinator's limits on concurrent requests, open streams and memory use.
 #[derive(Debug)]
@@ -148,7 +148,7 @@ impl AdmissionControl {
 
     fn memory_used(&self) -> u64 {
         let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
-        if memory.sampled_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
+        if memory.sampled_at.is_none_or(|at| at.elapsed() >= MEMORY_SAMPLE_INTERVAL) {
             memory.sampled_at = Some(Instant::now());
             memory.used = memory::used().unwrap_or(0);
         }

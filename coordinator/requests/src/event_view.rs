@@ -6,15 +6,17 @@ use runyard_proto::v1;
 use runyard_state::{Event, EventKind};
 
 pub fn event(event: &Event) -> v1::Event {
+    let (log_index, position_in_entry) = event.number;
     v1::Event {
-        index: event.number.0,
-        n: event.number.1,
+        index: log_index,
+        n: position_in_entry,
         at_ms: event.at.0,
         project: event.project.as_ref().map(ToString::to_string).unwrap_or_default(),
         kind: event.kind.name().to_owned(),
         subject: event.kind.subject(),
         message: event.kind.message(),
         attributes: attributes(&event.kind),
+        // A bookmark is a stream's progress marker, not an event.
         bookmark: false,
     }
 }
@@ -66,16 +68,17 @@ fn attributes(kind: &EventKind) -> BTreeMap<String, String> {
             put("deployment", deployment.to_string());
             put("revision", revision.to_string());
         }
-        EventKind::RolledBack { deployment, from, to, affected, .. } => {
+        EventKind::RolledBack { deployment, from, to, affected: affected_requests, .. } => {
             put("deployment", deployment.to_string());
             put("from", from.to_string());
             put("to", to.map(|to| to.to_string()).unwrap_or_default());
-            put("affected", affected.to_string());
+            put("affected", affected_requests.to_string());
         }
         EventKind::NodeOrphans { workers, .. } => put("orphans", workers.len().to_string()),
         EventKind::OrphanStopping { worker, .. } => put("worker", worker.clone()),
         EventKind::NodeLiveness { liveness, .. } => put("liveness", liveness.clone()),
         EventKind::NodeHealth { trouble, .. } => put("trouble", trouble.clone()),
+        // The node failed connectivity probes, so it cannot join gangs.
         EventKind::NodeApart { why: reason, .. } => put("why", reason.clone()),
         EventKind::DeviceHealth { device, trouble, offered, .. } => {
             put("device", device.clone());

@@ -73,7 +73,7 @@ pub fn refused(refusal: &CommandError) -> Status {
 
 /// Maps a blob store error to a status.
 pub fn store(error: StoreError) -> Status {
-    store_status(&error)
+    map_store_error(&error)
 }
 
 /// Runs `respond`, but fails if it read the store during an outage, and so may be wrong or incomplete.
@@ -85,7 +85,7 @@ pub fn store_unavailable() -> Status {
     Status::unavailable("the blob store is unavailable; try again, or see the coordinator's log")
 }
 
-fn store_status(error: &StoreError) -> Status {
+fn map_store_error(error: &StoreError) -> Status {
     match error {
         // A retry does not help with a failing or full disk.
         StoreError::Io { .. } => Status::internal(error_chain(error)),
@@ -105,7 +105,7 @@ pub fn manifest_chain(error: ManifestChainError) -> Status {
 
 /// Maps a blob store error that is shared by all requests in one fsync batch.
 pub fn shared_store(error: std::sync::Arc<StoreError>) -> Status {
-    store_status(&error)
+    map_store_error(&error)
 }
 
 pub fn internal(error: &dyn std::error::Error) -> Status {

@@ -23,9 +23,11 @@ const MANIFEST_BYTES_MAX: u64 = 512 << 20;
 #[derive(Debug)]
 pub struct NewVersion<'a> {
     pub project: &'a ProjectName,
+    /// The digest of the uploaded tree.
     pub root: &'a str,
-    /// Where the data lies, if the tree holds only its manifest.
+    /// The data's external location, if the tree holds only its manifest.
     pub in_place: Option<String>,
+    /// Whether to check, before the upload, that the version would be accepted.
     pub check_only: bool,
     pub key: Option<RequestKey>,
 }
@@ -52,9 +54,10 @@ impl NewVersion<'_> {
 
         let root = Digest::parse(self.root)
             .map_err(|error| Status::invalid_argument(format!("root: {error}")))?;
-        // Keeps collection away from the tree until the state refers to it.
+        // Protects the tree from garbage collection until the state refers to it.
         let _guard = store.guard();
         let content = if already_applied(replicated, self.key).await? {
+            // A retry gets the cached reply, so the sizes are not used.
             VersionContent { root, bytes: 0, files: 0 }
         } else {
             let store = Arc::clone(store);

@@ -209,7 +209,7 @@ const fn blob_rpc(path: &'static str, role: Role) -> RpcPolicy {
 const ANY_USER: CallerKind =
     CallerKind::Users(RequiredRole { role: None, scope: RoleScope::AnyProject });
 
-/// The policies of all gRPC methods.
+/// The policies of all gRPC methods. The numbers are protobuf field numbers of the request message.
 pub static RPCS: &[RpcPolicy] = &[
     // The service sets the audit subject, because it assigns the run's name.
     users("/runyard.v1.Runs/Submit", Submitter, RoleScope::Project).audited(),
@@ -269,7 +269,7 @@ pub static RPCS: &[RpcPolicy] = &[
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Text(3, "stage"), AuditField::Flag(4, "now")]),
-    // The service requires the operator role if the dataset starts a pipeline that has it.
+    // The service requires the operator role if a new version triggers a run with an operator's rights.
     users("/runyard.v1.Datasets/Add", Submitter, RoleScope::Project)
         .subject_field(2)
         .audited()
@@ -554,6 +554,7 @@ pub static RPCS: &[RpcPolicy] = &[
         .for_recovery()
         .audited(),
     users("/runyard.v1.Fleet/MoveBlobs", Admin, RoleScope::AllProjects).subject_field(1).audited(),
+    // The flag `two` lets both coordinators vote in a cluster of only two.
     users("/runyard.v1.Fleet/AddPeer", Admin, RoleScope::AllProjects)
         .subject_field(1)
         .audited()
@@ -595,7 +596,7 @@ pub static RPCS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.agent.v1.Agent/Cached", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/Surveyed", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/Enter", CallerKind::Agents).traffic(Stream),
-    // The request that it carries is checked against `runyard_mlflow::policy`.
+    // Tunnels a stage's MLflow request, which is checked against `runyard_mlflow::policy`.
     RpcPolicy::new("/runyard.agent.v1.Agent/Track", CallerKind::Agents).traffic(Stream),
     RpcPolicy::new("/runyard.agent.v1.Agent/Renew", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/CertifyGateway", CallerKind::Agents).audited(),

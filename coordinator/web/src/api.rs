@@ -39,7 +39,9 @@ pub(crate) struct ProjectQuery {
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct VersionQuery {
     project: String,
+    /// A version number or an alias.
     selector: String,
+    /// The page holds versions with lower numbers than this.
     before: u64,
 }
 

@@ -33,7 +33,8 @@ const PAGE_EVENTS_MAX: u32 = 1_000;
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct EventFilter {
     project: String,
-    /// The first event number to return, as `index.n`. Empty means the oldest retained event.
+    /// The first event number to return, as `index.n`: a Raft log index and a position among that
+    /// entry's events. Empty means the oldest retained event.
     from: String,
     subject: String,
     limit: u32,
@@ -73,7 +74,8 @@ pub(crate) async fn list(
         .filter(|event| authorization::may_see_event(&principal.grants, event))
         .map(|event| event_json(&event_view::event(event)))
         .collect::<Result<Vec<_>, _>>()?;
-    let next = format!("{}.{}", page.next.0, page.next.1);
+    let (next_index, next_n) = page.next;
+    let next = format!("{next_index}.{next_n}");
     Ok(Json(json!({ "api_version": API_VERSION, "index": index, "items": items, "next": next })))
 }
 
@@ -120,8 +122,8 @@ fn next_event_number(last: EventNumber) -> EventNumber {
     }
 }
 
-/// Streams new events, starting now or resuming where a browser was disconnected. A bookmark's ID
-/// means that no more events with its log index follow.
+/// Streams new events, starting now or resuming where a browser was disconnected. A bookmark is a
+/// progress marker: its ID means that no more events with its log index follow.
 pub(crate) async fn stream(
     State(ctx): State<WebContext>,
     Extension(authorization): Extension<AuthzContext>,
@@ -129,7 +131,7 @@ pub(crate) async fn stream(
     Query(filter): Query<EventFilter>,
 ) -> Result<Response, ApiError> {
     let last_event_id = headers.get("last-event-id").and_then(|value| value.to_str().ok());
-    let from = match (last_event_id, filter.from.as_str()) {
+    let (from_index, from_n) = match (last_event_id, filter.from.as_str()) {
         (Some(last_event_id), _) => next_event_number(parse_event_number(last_event_id)?),
         (None, "") => (ctx.replicated.local_view().index + 1, 0),
         (None, from) => parse_event_number(from)?,
@@ -137,8 +139,8 @@ pub(crate) async fn stream(
 
     let request = v1::EventsRequest {
         project: filter.project,
-        from_index: from.0,
-        from_n: from.1,
+        from_index,
+        from_n,
         follow: true,
         subject: filter.subject,
         limit: 0,

@@ -30,11 +30,12 @@ const PAGE_ENTRIES: usize = 1_000;
 /// How much of a file is read from the store at a time.
 const READ_BYTES: u64 = 1 << 20;
 
-/// The query parameters that name a file or directory, and those of the single routes.
+/// The query parameters of the file routes: a file or directory, and each route's own options.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct FileQuery {
     project: String,
+    /// The tree that holds `path`, such as `model:churn@3`.
     source: String,
     pub(crate) path: String,
     /// The name after which a listing continues.
@@ -184,7 +185,8 @@ async fn locate(ctx: &WebContext, query: &FileQuery) -> Result<TreeLocation, Sta
         ("mlflow", id) => {
             let tracking = ctx.tracking.project(&project);
             let run = ArtifactOwner::Run(id.into());
-            tracking.artifact_root(&run, "").await.map_err(grpc_status::tracking)?
+            let top_directory = "";
+            tracking.artifact_root(&run, top_directory).await.map_err(grpc_status::tracking)?
         }
         _ => return Err(invalid()),
     };

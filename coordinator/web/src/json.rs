@@ -1,4 +1,4 @@
-//! Converts gRPC responses to JSON, and gRPC errors to HTTP errors.
+//! Converts gRPC responses to JSON, and answers requests for unknown paths.
 
 use axum::Json;
 use axum::extract::Request;

@@ -46,6 +46,7 @@ const SEARCH_TEXT_BYTES_MAX: usize = 1_000;
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct LogQuery {
     project: String,
+    /// The worker's rank.
     worker: Option<u32>,
     /// A line number, counted from 0, or from the end if it is negative.
     from: i64,
@@ -110,10 +111,13 @@ pub(crate) async fn file(
     let content = ReceiverStream::new(receiver).map(|record: Result<LogRecord, Status>| {
         record.map(|record| match record.cut_bytes {
             0 => record.data,
-            cut => Bytes::from([&record.data[..], dropped_mark(cut).as_bytes()].concat()),
+            dropped_bytes => {
+                Bytes::from([&record.data[..], dropped_mark(dropped_bytes).as_bytes()].concat())
+            }
         })
     });
-    let response = download::respond(&ctx, authorization, &name, None, content)?;
+    let image_type = None;
+    let response = download::respond(&ctx, authorization, &name, image_type, content)?;
 
     drop(task::spawn("log-download", async move {
         if let Err(status) = ctx.host.read_log(worker.clone(), 0, &sender).await {
@@ -125,7 +129,7 @@ pub(crate) async fn file(
     Ok(response)
 }
 
-/// Returns the last line of a download that lacks the output which is still on the node.
+/// Returns the warning that ends a download if the log is incomplete and its node is disconnected.
 fn disconnected_mark(ctx: &WebContext, key: &WorkerKey) -> Option<String> {
     let view = ctx.replicated.local_view();
     let (_, worker) = view.state.worker(key)?;

@@ -71,9 +71,10 @@ pub(crate) async fn login(
 /// Returns the token behind a one-time code. Invalid codes are rate-limited like invalid tokens.
 fn redeem(ctx: &WebContext, extensions: &Extensions, code: &str) -> Result<String, Status> {
     let address = admission::client_ip(extensions);
-    ctx.auth.auth_failures.check(address, "")?;
+    let no_token_id = "";
+    ctx.auth.auth_failures.check(address, no_token_id)?;
     let token = ctx.login_codes.redeem(code, Instant::now()).ok_or_else(|| {
-        ctx.auth.auth_failures.record_failure(address, "");
+        ctx.auth.auth_failures.record_failure(address, no_token_id);
         Status::unauthenticated(
             "this login link has expired or was already used; get a new one with `runyard open`",
         )

@@ -29,6 +29,7 @@ pub(crate) struct LogFilter {
     since_ms: u64,
     failed: bool,
     attempt: u32,
+    /// The worker's rank.
     worker: Option<u32>,
 }
 
@@ -60,6 +61,7 @@ pub(crate) async fn stream(
         attempt: filter.attempt,
         worker: filter.worker,
         from_offset,
+        // Read the workers' logs, not an agent's.
         system: false,
         // Do not interleave workers, because a stream resumes from a single worker's offset.
         together: false,
@@ -121,8 +123,10 @@ impl LogResumePoint {
         }
 
         self.is_reached = true;
+        // Dropped output (`cut_bytes`) counts towards offsets too.
         let end = record.offset + record.cut_bytes + record.data.len() as u64;
-        if end <= self.offset && !record.end {
+        let is_end_of_log = record.end;
+        if end <= self.offset && !is_end_of_log {
             return None;
         }
 

@@ -27,11 +27,12 @@ pub(crate) async fn me(State(ctx): State<WebContext>, headers: HeaderMap) -> Jso
     let projects = names.into_iter().filter_map(|name| {
         Some(json!({ "name": name.as_str(), "role": user.grants.role_in(Some(name))?.as_str() }))
     });
+    let role_in_all_projects = user.grants.role_in(None);
 
     Ok(Json(json!({
         "api_version": API_VERSION,
         "principal": user.name,
         "projects": projects.collect::<Vec<_>>(),
-        "cluster_role": user.grants.role_in(None).map(Role::as_str),
+        "cluster_role": role_in_all_projects.map(Role::as_str),
     })))
 }

@@ -103,6 +103,7 @@ fn grpc_request(path: &str, caller: &Parts, message: &[u8]) -> Result<Request, S
         request = request.extension(info.clone());
     }
 
+    // A gRPC frame is a compression flag, the message's length, and the message.
     let frame = [&[0][..], &(message.len() as u32).to_be_bytes()[..], message].concat();
     request.body(Body::from(frame)).map_err(|error| grpc_status::internal(&error))
 }
@@ -117,7 +118,7 @@ async fn read_response(method: JsonMethod, response: Response) -> Result<Vec<u8>
         return Err(status);
     }
 
-    // Thousands of tasks or points take a while.
+    // Encoding thousands of tasks or metric points would stall an async thread.
     blocking(move || to_json(&method, &frames))
         .await
         .map_err(grpc_status::task_failed("encode the response as JSON"))?

@@ -5,7 +5,9 @@
 
 use runyard_forge::StatusState;
 use runyard_state::entity::{CheckOutcome, RepositoryRef, RunState, TaskState};
-use runyard_text::{code_block, escape_markdown, join_lines, shorten};
+use runyard_text::{
+    code_block, disarm_commands, escape_markdown, join_lines, markdown_table, shorten,
+};
 
 use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary, StageSummary};
 use super::status;
@@ -47,6 +49,7 @@ pub(super) fn render(reports: &[CheckReport], chars_max: usize) -> String {
 
     loop {
         let parts = warnings.iter().chain(sections.iter().map(|(_, _, text)| text));
+        // Quoted text, such as a fork's log, must not be read as a `/runyard` command.
         let body = disarm_commands(&parts.cloned().collect::<Vec<_>>().join("\n\n"));
         let reducible = sections.iter_mut().filter(|(_, detail, _)| *detail > Detail::Verdict);
         match reducible.max_by_key(|(_, _, text)| text.len()) {
@@ -57,16 +60,6 @@ pub(super) fn render(reports: &[CheckReport], chars_max: usize) -> String {
             _ => return body,
         }
     }
-}
-
-/// Keeps a quoted line from being read as a command. The comment's author has write access, so a
-/// fork could otherwise approve itself through its log.
-fn disarm_commands(body: &str) -> String {
-    let disarm = |line: &str| {
-        let is_command = line.trim_start().to_ascii_lowercase().starts_with("/runyard");
-        if is_command { format!("\u{200b}{line}") } else { line.to_owned() }
-    };
-    body.lines().map(disarm).collect::<Vec<_>>().join("\n")
 }
 
 fn gate_warning(report: &CheckReport) -> Option<String> {
@@ -215,8 +208,7 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
 }
 
 fn stage_table(stages: &[StageSummary]) -> String {
-    let mut table = "| Stage | Result | From the cache |\n|---|---|---|".to_owned();
-    for StageSummary { name, progress, cached, sweep } in stages {
+    let rows = stages.iter().map(|StageSummary { name, progress, cached, sweep }| {
         let total = sweep.as_ref().map_or_else(|| progress.total(), |sweep| sweep.tasks);
         let counts = [
             (progress.failed, TaskState::Failed),
@@ -244,9 +236,9 @@ fn stage_table(stages: &[StageSummary]) -> String {
             (_, 1) => "yes".to_owned(),
             _ => format!("{cached} of {total}"),
         };
-        table.push_str(&format!("\n| {} | {result} | {cached} |", escape(name.as_str())));
-    }
-    table
+        [name.as_str().to_owned(), result, cached]
+    });
+    markdown_table(&["Stage", "Result", "From the cache"], rows).trim_end().to_owned()
 }
 
 fn gpu_hours(device_ms: u64) -> Option<String> {

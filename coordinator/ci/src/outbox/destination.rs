@@ -40,8 +40,10 @@ impl DestinationId {
         Digest::of(&match self {
             Self::Webhook(project, url) => encode(&secret_version(project, url)),
             Self::Repository(key) => encode(&state.ci.repositories.get(key).map(|repository| {
-                let secrets =
-                    repository.settings.credentials().map(|name| secret_version(&key.0, name));
+                let secrets = repository
+                    .settings
+                    .credentials()
+                    .map(|name| secret_version(&repository.project, name));
                 (repository.added_at, &repository.settings, secrets.collect::<Vec<_>>())
             })),
         })
@@ -64,7 +66,7 @@ pub(super) struct Destination {
     pub(super) queue: DeliveryQueue,
     is_sending: bool,
     config_digest: Option<Digest>,
-    /// How many polls of the repository had been requested at the last call of `start`.
+    /// How many polls of the repository had been requested at the last call of `start_delivery`.
     polls_requested: u64,
     /// The problem that was last logged and shown.
     problem: Option<Problem>,
@@ -96,7 +98,7 @@ impl Destination {
         is_connected || self.is_sending || !self.queue.is_empty()
     }
 
-    /// Returns the item to send now. The caller must pass its outcome to [`Self::finish`].
+    /// Returns the item to send now. The caller must pass its outcome to [`Self::finish_delivery`].
     pub(super) fn start(
         &mut self,
         ctx: &CiContext,

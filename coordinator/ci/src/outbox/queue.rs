@@ -121,6 +121,7 @@ impl DeliveryQueue {
         let due = self.entries.iter().filter(|(key, entry)| {
             !entry.is_finished && entry.not_before_ms <= now_ms && !was_just_edited(key)
         });
+        // Items that are not set aside (`None`) come first; the lowest revision is the oldest item.
         let (key, entry) =
             due.min_by_key(|(_, entry)| (entry.set_aside_ms, entry.item.revision))?;
 
@@ -178,7 +179,8 @@ impl DeliveryQueue {
     pub(super) fn expire(&mut self, wall_ms: u64) -> usize {
         let mut expired = 0;
         for (key, entry) in self.entries.iter_mut().filter(|(_, entry)| !entry.is_finished) {
-            let days = if key.repository().is_some() { 7 } else { 1 };
+            let is_status_or_comment = key.repository().is_some();
+            let days = if is_status_or_comment { 7 } else { 1 };
             if wall_ms.saturating_sub(entry.item.at.0) > days * DAY_MS {
                 entry.is_finished = true;
                 expired += 1;

@@ -35,7 +35,8 @@ async fn add_verdict_table(ctx: &CiContext, gate: &mut GateSummary) {
 }
 
 async fn add_log(ctx: &CiContext, task: &mut FailedTask) {
-    // The error of a distributed task's first failing rank says more than the end of its log.
+    // A distributed task's `log` may already hold the error of its first failing rank, which says
+    // more than the end of its log.
     if !task.log.is_empty() {
         task.log = last_lines(&Sanitiser::default().push(task.log.as_bytes())).to_owned();
         return;
@@ -55,7 +56,8 @@ async fn add_log(ctx: &CiContext, task: &mut FailedTask) {
     let collect = async {
         while let Some(record) = records.recv().await {
             let Ok(LogRecord { data, .. }) = record else { continue };
-            screen.push(&data, &());
+            let no_tag = &();
+            screen.push(&data, no_tag);
         }
     };
     let read = futures::future::join(ctx.host.read_logs(request, sink), collect);

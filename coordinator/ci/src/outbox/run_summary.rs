@@ -191,6 +191,7 @@ impl RunSummary {
         let cached = tasks().filter(|task| task.cached).count();
         let summary = summarize_sweep(state, run, name, state.clock.wall);
         let sweep = summary.as_ref().map(|SweepSummary { task, .. }| SweepResult {
+            // The sweep's own task is not counted.
             tasks: progress.total().saturating_sub(1),
             winner: (task.state == TaskState::Succeeded).then(|| task.reason.clone()),
         });

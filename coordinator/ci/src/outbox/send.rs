@@ -54,7 +54,10 @@ async fn send(ctx: &CiContext, delivery: &Delivery) -> Result<DeliveryOutcome, D
 
     let digest = match (key, &item.message) {
         (_, OutboxMessage::Status(check)) => {
-            let status = status::render(&load_report(ctx, &repository, check).await?.1);
+            let status = {
+                let (_, report) = load_report(ctx, &repository, check).await?;
+                status::render(&report)
+            };
             let digest = Digest::of(format!("{status:?}").as_bytes());
             if *last_sent == Some(digest) {
                 return Ok(DeliveryOutcome::Unchanged);

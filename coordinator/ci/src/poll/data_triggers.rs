@@ -18,13 +18,13 @@ impl Poll<'_> {
     pub(super) async fn handle_data_triggers(&mut self) -> Result<(), Problem> {
         self.flush().await?;
         let files = self.default_files().await?;
-        // The default branch's head is unknown, which does not remove its triggers.
+        // There are no files if the default branch's head is unknown. Keep its triggers in that case.
         if files.is_empty() {
             return Ok(());
         }
         self.record_declarations(&files).await?;
 
-        let contexts = status_contexts(&self.repository.settings.files, &[&files], " (data)");
+        let status_names = status_contexts(&self.repository.settings.files, &[&files], " (data)");
         let pending: Vec<(String, Vec<DataFiring>)> = {
             let view = self.ctx.replicated.local_view();
             let triggers = view.state.repository_triggers(&self.key);
@@ -34,12 +34,13 @@ impl Poll<'_> {
         };
 
         for (path, firings) in pending {
-            let (Some(context), Some(file)) = (contexts.get(&path), files.get(&path)) else {
+            let (Some(status_name), Some(file)) = (status_names.get(&path), files.get(&path))
+            else {
                 continue;
             };
             for firing in firings {
                 // Later firings wait, so that the runs are in the order of the versions.
-                if let Err(problem) = self.fire_for_data(&path, context, file, firing).await {
+                if let Err(problem) = self.fire_for_data(&path, status_name, file, firing).await {
                     self.keep_problem(Err(problem));
                     break;
                 }
@@ -77,7 +78,7 @@ impl Poll<'_> {
     async fn fire_for_data(
         &mut self,
         path: &str,
-        context: &str,
+        status_name: &str,
         file: &PipelineFile,
         firing: DataFiring,
     ) -> Result<(), Problem> {
@@ -87,12 +88,12 @@ impl Poll<'_> {
         let commit = self.commit(&git_ref, &head).await?.ok_or_else(head_unavailable)?;
 
         let trigger = RunTrigger {
-            repository: self.key.1.clone(),
+            repository: self.repository.name.clone(),
             file: path.to_owned(),
             git_ref: git_ref.clone(),
             commit: head,
             event: TriggerEvent::Data(firing.clone()),
-            context: context.to_owned(),
+            context: status_name.to_owned(),
             withheld_secrets: BTreeSet::new(),
             warnings: Vec::new(),
         };
@@ -123,9 +124,11 @@ impl Poll<'_> {
         self.record_no_run(&git_ref, (&commit).into(), path, &format!("{firing}: {reason}"))
             .await?;
 
-        let owner =
-            TriggerOwner::Repository { repository: self.key.1.clone(), file: path.to_owned() };
-        let trigger = (self.key.0.clone(), owner);
+        let owner = TriggerOwner::Repository {
+            repository: self.repository.name.clone(),
+            file: path.to_owned(),
+        };
+        let trigger = (self.repository.project.clone(), owner);
         let refusal = RefuseFiring { trigger, firing: firing.number, reason, is_temporary: false };
         match self.ctx.replicated.propose(Command::RefuseFiring(refusal)).await {
             // A refusal means that the firing is no longer pending.

@@ -140,7 +140,8 @@ impl Poll<'_> {
         Ok(files)
     }
 
-    /// Reserves the secrets of the default branch's webhooks before any run has used them.
+    /// Reserves the secrets that the default branch's `notify:` names, so that no stage can get them,
+    /// even before a run has used them.
     pub(super) async fn reserve_notify_secrets(&mut self) -> Result<(), Problem> {
         let files = self.default_files().await?;
         let view = self.ctx.replicated.local_view();
@@ -148,7 +149,9 @@ impl Poll<'_> {
             files.values().filter_map(PipelineFile::pipeline).flat_map(|pipeline| &pipeline.notify);
         let secrets: Vec<_> = webhooks
             .flat_map(|webhook| webhook.secrets())
-            .filter(|secret| view.state.secret_reservation(&self.key.0, secret).is_none())
+            .filter(|secret| {
+                view.state.secret_reservation(&self.repository.project, secret).is_none()
+            })
             .cloned()
             .collect();
 

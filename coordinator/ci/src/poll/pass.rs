@@ -18,12 +18,14 @@ use super::files::PipelineFiles;
 use crate::context::CiContext;
 use crate::repositories::problem::Problem;
 
-/// Size at which the findings of a poll are proposed: a quarter of a log entry.
+/// Size at which the findings of a poll are proposed: a quarter of the limit of a Raft log entry.
 const UPDATE_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of distinct problems that a poll reports.
 const PROBLEMS_MAX: usize = 10;
 /// Maximum length of a commit's subject, and of a decision's reason, in bytes.
 pub(super) const TEXT_BYTES_MAX: usize = 300;
+/// The `file` of a decision that applies to all pipeline files.
+pub(super) const ALL_FILES: &str = "";
 
 /// What a repository's loop keeps between polls. All of it can be found again.
 #[derive(Debug, Default)]
@@ -133,7 +135,7 @@ impl<'a> Poll<'a> {
 
         let result = poll.reserve_notify_secrets().await;
         poll.keep_problem(result);
-        // Schedules need only the mirror, so they fire while the server is down.
+        // Schedules need only the mirror, so they fire while the git server is down.
         let result = poll.handle_schedules().await;
         poll.keep_problem(result);
         let result = poll.handle_data_triggers().await;
@@ -144,7 +146,7 @@ impl<'a> Poll<'a> {
         poll.problems
     }
 
-    /// Keeps a problem for `repos get`.
+    /// Keeps the error of `result`, if any, for `runyard repos get`.
     pub(super) fn keep_problem(&mut self, result: Result<(), Problem>) {
         if let Err(problem) = result
             && self.problems.len() < PROBLEMS_MAX
@@ -154,7 +156,7 @@ impl<'a> Poll<'a> {
         }
     }
 
-    /// Adds a finding, which the next [`Self::flush`] records at the latest.
+    /// Adds a finding, which the next [`Self::flush_updates`] records at the latest.
     pub(super) async fn record(&mut self, update: PollUpdate) -> Result<(), Problem> {
         self.update_bytes += encode(&update).len();
         self.updates.push(update);
@@ -179,7 +181,7 @@ impl<'a> Poll<'a> {
         Ok(())
     }
 
-    /// Records why a commit started no run. An empty `file` stands for all files.
+    /// Records why a commit started no run of the pipeline file `file`, or of [`ALL_FILES`].
     pub(super) async fn record_no_run(
         &mut self,
         git_ref: &str,
@@ -242,7 +244,7 @@ impl<'a> Poll<'a> {
 
     /// Returns the principal for which the repository's runs act.
     pub(super) fn principal(&self) -> String {
-        format!("repository:{}", self.key.1)
+        format!("repository:{}", self.repository.name)
     }
 
     /// Returns the repository's unfinished runs that `predicate` selects.
@@ -252,11 +254,11 @@ impl<'a> Poll<'a> {
     ) -> Vec<Arc<Run>> {
         let view = self.ctx.replicated.local_view();
         let runs = view.state.runs.values();
-        runs.filter(|run| run.project == self.key.0 && !run.state.is_final())
+        runs.filter(|run| run.project == self.repository.project && !run.state.is_final())
             .filter(|run| {
                 let trigger = run.policy.trigger.as_deref();
                 trigger.is_some_and(|trigger| {
-                    trigger.repository == self.key.1 && predicate(run, trigger)
+                    trigger.repository == self.repository.name && predicate(run, trigger)
                 })
             })
             .cloned()

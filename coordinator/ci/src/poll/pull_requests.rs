@@ -15,8 +15,8 @@ use runyard_state::entity::{
 use runyard_types::{Digest, StageName, encode};
 
 use super::files::{PipelineFile, status_contexts};
-use super::pass::{CommitName, Failure, Poll, reason_of, short_id};
-use super::run_requests::RunComments;
+use super::pass::{ALL_FILES, CommitName, Failure, Poll, reason_of, short_id};
+use super::run_requests::{COMMENTS_UNREAD, RunComments};
 use super::submit::RunRequest;
 use crate::repositories::problem::Problem;
 
@@ -25,6 +25,7 @@ struct FetchedPull<'a> {
     pull: &'a PullRequest,
     head: &'a Commit,
     base_commit: &'a str,
+    /// The user who asked for the run with a `/runyard run` comment.
     requested_by: Option<&'a str>,
 }
 
@@ -49,13 +50,19 @@ impl Poll<'_> {
         let Some(forge) = forge else { return Ok(()) };
 
         let open = forge.open_pull_requests().await?;
+        // The first poll only records the pull requests that are already open.
         if !self.repository.knows_pull_requests {
             for pull in &open {
                 let reason = "the pull request is older than the connection to Runyard; its next \
                               commit starts a run";
-                self.record_no_run(&pull.head_ref, CommitName::unfetched(&pull.head), "", reason)
-                    .await?;
-                let seen = seen_record(pull, u64::MAX);
+                self.record_no_run(
+                    &pull.head_ref,
+                    CommitName::unfetched(&pull.head),
+                    ALL_FILES,
+                    reason,
+                )
+                .await?;
+                let seen = seen_record(pull, COMMENTS_UNREAD);
                 self.record(PollUpdate::PullRequest {
                     number: pull.number,
                     seen,
@@ -172,7 +179,7 @@ impl Poll<'_> {
 
             let previous = recorded.checks.get(&path).filter(|check| check.commit == head.id);
             let is_recorded = |outcome: &CheckOutcome| match (outcome, previous) {
-                // Keep the approval of its gates.
+                // Compare only the run: recording it again would lose its `gate_approver`.
                 (CheckOutcome::Run { run, .. }, Some(previous)) => previous.run() == Some(run),
                 (_, previous) => previous.is_some_and(|previous| previous.outcome == *outcome),
             };
@@ -211,11 +218,12 @@ impl Poll<'_> {
         });
         let update = PollUpdate::PullRequest {
             number: pull.number,
-            seen: seen_record(pull, u64::MAX),
+            seen: seen_record(pull, COMMENTS_UNREAD),
             checks: checks.collect(),
         };
 
-        self.record_no_run(&pull.head_ref, CommitName::unfetched(&pull.head), "", reason).await?;
+        self.record_no_run(&pull.head_ref, CommitName::unfetched(&pull.head), ALL_FILES, reason)
+            .await?;
         self.cancel_outdated_runs(pull).await?;
         self.record(update).await
     }
@@ -288,7 +296,7 @@ impl Poll<'_> {
         origin.changed_gates = changed_gates(&file.parsed.pipeline, base.pipeline());
 
         let trigger = RunTrigger {
-            repository: self.key.1.clone(),
+            repository: self.repository.name.clone(),
             file: path.to_owned(),
             git_ref: pull.head_ref.clone(),
             commit: head.id.clone(),

@@ -8,11 +8,11 @@ use runyard_state::PollUpdate;
 use runyard_state::entity::{CommitCheck, RunTrigger, TriggerEvent};
 
 use super::files::{PipelineFile, status_contexts};
-use super::pass::{CommitName, Failure, Poll, reason_of, short_id};
+use super::pass::{ALL_FILES, CommitName, Failure, Poll, reason_of, short_id};
 use super::submit::RunRequest;
 use crate::repositories::problem::Problem;
 
-/// How many commits of a push, apart from its head, get a decision.
+/// For how many commits of a push, apart from its head, it is recorded why they start no run.
 const EARLIER_COMMITS_MAX: usize = 10;
 /// Number of refs that may fail to fetch before the rest is left to the next poll.
 const FETCH_FAILURES_MAX: usize = 5;
@@ -21,7 +21,7 @@ const FETCH_FAILURES_MAX: usize = 5;
 struct Push<'a> {
     git_ref: &'a str,
     commit: &'a Commit,
-    /// The commit against which `paths` is checked, if any.
+    /// The commit against which the trigger's `paths:` filter is checked, if any.
     baseline: Option<Baseline<'a>>,
 }
 
@@ -39,6 +39,7 @@ impl Poll<'_> {
         if remote.default_branch != self.repository.default_branch {
             self.record(PollUpdate::DefaultBranch(remote.default_branch.clone())).await?;
         }
+        // The first poll records the existing refs as handled, so only the default branch can run.
         if !self.repository.knows_refs {
             for (git_ref, commit) in &remote.refs {
                 if Some(git_ref) != default_ref.as_ref() {
@@ -54,7 +55,9 @@ impl Poll<'_> {
         // The default branch comes first, because the others take `notify:` from it. Tags follow in
         // commit order.
         moved.sort_by_key(|(git_ref, commit)| {
-            (Some(git_ref) != default_ref.as_ref(), commit.time_ms, git_ref.len(), git_ref.clone())
+            let is_other_ref = Some(git_ref) != default_ref.as_ref();
+            // Comparing lengths first puts `v9` before `v10`.
+            (is_other_ref, commit.time_ms, git_ref.len(), git_ref.clone())
         });
         for (git_ref, commit) in &moved {
             let previous = self.repository.heads.get(git_ref).cloned();
@@ -95,7 +98,7 @@ impl Poll<'_> {
 
         for git_ref in deleted {
             let commit = CommitName::unfetched(&heads[git_ref]);
-            self.record_no_run(git_ref, commit, "", "the ref was deleted").await?;
+            self.record_no_run(git_ref, commit, ALL_FILES, "the ref was deleted").await?;
             self.record_head(git_ref, None).await?;
             self.mirror.forget_ref(git_ref).await;
         }
@@ -140,7 +143,7 @@ impl Poll<'_> {
                     continue;
                 }
             };
-            self.record_no_run(&git_ref, CommitName::unfetched(&id), "", &reason).await?;
+            self.record_no_run(&git_ref, CommitName::unfetched(&id), ALL_FILES, &reason).await?;
             self.record_head(&git_ref, Some(&id)).await?;
         }
         Ok(commits)
@@ -164,7 +167,7 @@ impl Poll<'_> {
 
         for (path, context) in contexts {
             let trigger = RunTrigger {
-                repository: self.key.1.clone(),
+                repository: self.repository.name.clone(),
                 file: path.clone(),
                 git_ref: git_ref.to_owned(),
                 commit: commit.id.clone(),
@@ -198,7 +201,7 @@ impl Poll<'_> {
         let pushed = self.mirror.commits_between(previous, head, EARLIER_COMMITS_MAX + 1).await;
         let reason = format!("only the newest commit starts a run: {}", short_id(head));
         for commit in pushed.unwrap_or_default().iter().rev().filter(|commit| commit.id != *head) {
-            self.record_no_run(push.git_ref, commit.into(), "", &reason).await?;
+            self.record_no_run(push.git_ref, commit.into(), ALL_FILES, &reason).await?;
         }
         Ok(())
     }

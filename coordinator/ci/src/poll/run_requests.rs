@@ -14,6 +14,8 @@ use crate::repositories::problem::Problem;
 const LOOKUPS_MAX: usize = 10;
 /// Number of refused comments above which the cache is emptied.
 const REFUSED_MAX: usize = 10_000;
+/// The cursor of a pull request that was recorded without reading its comments.
+pub(super) const COMMENTS_UNREAD: u64 = u64::MAX;
 
 /// The comments of one pull request, read at most once per poll.
 pub(super) struct RunComments<'a> {
@@ -58,9 +60,9 @@ impl<'a> RunComments<'a> {
 
     async fn find(&mut self, cache: &mut PollCache) -> Result<Option<Comment>, Problem> {
         let comments = self.forge.comments(self.pull.number).await?;
-        // A fork may have pushed just after a reviewer commented on its previous commit. The cursor
-        // is at its maximum while no comments have been read since the repository was added.
-        if self.is_new_head && self.pull.fork.is_some() || self.cursor == u64::MAX {
+        // Treat the existing comments as older than the head if none were read before, or for a fork's
+        // new head: it may have been pushed just after a reviewer commented on the previous commit.
+        if self.is_new_head && self.pull.fork.is_some() || self.cursor == COMMENTS_UNREAD {
             self.cursor = comments.iter().map(|comment| comment.id).max().unwrap_or(0);
         }
 
@@ -69,8 +71,9 @@ impl<'a> RunComments<'a> {
         }
 
         let requests = comments.into_iter().rev().filter(|comment| {
+            let is_newer_than_head = comment.id > self.cursor;
             !cache.refused_comments.contains(&comment.id)
-                && requests_run(&comment.body, &self.pull.head, comment.id > self.cursor)
+                && requests_run(&comment.body, &self.pull.head, is_newer_than_head)
         });
         for comment in requests.take(LOOKUPS_MAX).collect::<Vec<_>>() {
             if self.forge.author_can_write(&comment).await? {
@@ -89,7 +92,7 @@ impl Poll<'_> {
         comments: &mut RunComments<'_>,
         recorded: &entity::PullRequest,
     ) -> Result<(), Problem> {
-        let project = self.key.0.clone();
+        let project = self.repository.project.clone();
         let checks = recorded.checks.values().filter(|check| check.commit == recorded.seen.head);
         for run in checks.filter_map(|check| check.run()) {
             let view = self.ctx.replicated.local_view();

@@ -24,9 +24,10 @@ impl Poll<'_> {
 
         let now_ms = wall_ms();
         let mut handled = BTreeMap::new();
-        for (path, context) in status_contexts(&paths, &[&files], " (schedule)") {
+        for (path, status_name) in status_contexts(&paths, &[&files], " (schedule)") {
             let Some(PipelineFile::Valid(file)) = files.get(&path) else {
-                // Its firings count as missed when the file is valid again.
+                // Keep the times of a missing or invalid file's schedules, so that their firings count
+                // as missed when the file is valid again.
                 let file_schedules =
                     recorded.iter().filter(|((file_path, _), _)| *file_path == path);
                 handled.extend(
@@ -39,7 +40,7 @@ impl Poll<'_> {
                 let key = (path.clone(), schedule_name(schedule));
                 let mut handled_until = recorded.get(&key).copied().unwrap_or(TimestampMs(now_ms));
                 if let Some(firing) = firing(schedule, handled_until.0, now_ms) {
-                    match self.fire(&path, &context, file, schedule, firing).await {
+                    match self.fire(&path, &status_name, file, schedule, firing).await {
                         Ok(()) => handled_until = TimestampMs(now_ms),
                         Err(problem) => self.keep_problem(Err(problem)),
                     }
@@ -58,7 +59,7 @@ impl Poll<'_> {
     async fn fire(
         &mut self,
         path: &str,
-        context: &str,
+        status_name: &str,
         file: &Arc<ValidFile>,
         schedule: &Schedule,
         firing: Firing,
@@ -71,12 +72,12 @@ impl Poll<'_> {
         let (Firing::Due(at_ms) | Firing::Missed(at_ms)) = firing;
         let fired_at = TimestampMs(at_ms);
         let trigger = RunTrigger {
-            repository: self.key.1.clone(),
+            repository: self.repository.name.clone(),
             file: path.to_owned(),
             git_ref: git_ref.clone(),
             commit: head,
             event: TriggerEvent::Schedule { schedule: schedule_name(schedule), firing: fired_at },
-            context: context.to_owned(),
+            context: status_name.to_owned(),
             withheld_secrets: BTreeSet::new(),
             warnings: Vec::new(),
         };

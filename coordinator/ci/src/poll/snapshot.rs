@@ -81,7 +81,13 @@ pub(super) fn store(
     let paths = code.tree_paths();
     let paths: Vec<&str> = paths.iter().map(RelPath::as_str).collect();
     let upgrade_command = "runyard validate --upgrade";
-    warnings.extend(snapshot_warnings(&file.parsed.pipeline, &[], &paths, upgrade_command));
+    let no_stage_filter = &[];
+    warnings.extend(snapshot_warnings(
+        &file.parsed.pipeline,
+        no_stage_filter,
+        &paths,
+        upgrade_command,
+    ));
 
     Ok(Snapshot { code_root, files, warnings: limit_warnings(&warnings) })
 }

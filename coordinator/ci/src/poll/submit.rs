@@ -38,7 +38,7 @@ pub(super) struct RunRequest<'a> {
 impl Poll<'_> {
     /// Submits the run. The state refuses a second one for the same trigger.
     pub(super) async fn submit(&mut self, request: RunRequest<'_>) -> Result<(), Failure> {
-        // Keeps the decisions in order.
+        // Record the decisions on earlier commits first, so that the history stays in order.
         self.flush().await?;
 
         let trigger = &request.trigger;
@@ -51,7 +51,7 @@ impl Poll<'_> {
             self.check_not_older(trigger).await?;
         }
 
-        // Keeps collection away from the commit's files until the run refers to them.
+        // Protects the commit's files from garbage collection until the run refers to them.
         let _guard = self.ctx.store.guard();
         let (mut command, warnings) = self.build(&request).await?;
         let firing = trigger.event.firing().cloned().map(Box::new);
@@ -62,7 +62,8 @@ impl Poll<'_> {
             })
         });
 
-        // A branch must not choose which secrets are sent requests, or which runs it holds up.
+        // A run that may not release takes `notify:` and `concurrency:` from the default branch. Any
+        // branch could otherwise call the webhook URLs in secrets, or hold up other runs.
         if no_promote.is_some() {
             let files = self.default_files().await?;
             let default_pipeline = files.get(&trigger.file).and_then(|file| file.pipeline());
@@ -80,7 +81,8 @@ impl Poll<'_> {
         let is_pull_request = command.policy.pull_request().is_some();
         match self.ctx.replicated.propose(Command::SubmitRun(Box::new(command))).await {
             Ok(_) => Ok(self.flush().await?),
-            // `if-running: skip`. It must not pass a pull request's required check.
+            // Another run of the concurrency group is unfinished, and the file has `if-running: skip`.
+            // The skip must not pass a pull request's required check.
             Err(ProposalError::Refused(CommandError::Conflict { what: conflict })) => {
                 if is_pull_request {
                     let reason = format!("{conflict}; push again when it has");
@@ -97,15 +99,15 @@ impl Poll<'_> {
         }
     }
 
-    /// Starts no run for an ancestor of the line's newest commit, as after a force push that rewinds
-    /// a branch. The release policy would skip its release, but only after the training.
+    /// Starts no run for an ancestor of the commit of the newest release run, as after a force push that
+    /// rewinds a branch. The release policy would skip its release, but only after the training.
     async fn check_not_older(&self, trigger: &RunTrigger) -> Result<(), Failure> {
         let newest = self.repository.releases.get(&trigger.release_line());
         let Some((run, newer)) = newest.filter(|(_, commit)| *commit != trigger.commit) else {
             return Ok(());
         };
 
-        // A new leader's mirror may lack it, and the server may no longer have it.
+        // Try to fetch the newer commit: a new leader's mirror may lack it, and so may the git server.
         let _ = self.commit(&trigger.git_ref, newer).await;
         if self.mirror.merge_base(newer, &trigger.commit).await?.as_ref() != Some(&trigger.commit) {
             return Ok(());
@@ -121,7 +123,7 @@ impl Poll<'_> {
     /// Stores the commit's files and validates the submission. Also returns the files' warnings.
     async fn build(&self, request: &RunRequest<'_>) -> Result<(SubmitRun, Vec<String>), Failure> {
         let RunRequest { trigger, commit, .. } = request;
-        let project = self.key.0.clone();
+        let project = self.repository.project.clone();
         storage_quota::check_storage_quota(&self.ctx.replicated, &self.ctx.store, &project)
             .map_err(|status| Problem::transient(status.message()))?;
 

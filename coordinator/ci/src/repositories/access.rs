@@ -82,7 +82,8 @@ impl RepositoryAccess {
         settings: &RepositorySettings,
     ) -> Result<Option<Arc<Forge>>, Problem> {
         let Some(kind) = settings.forge else { return Ok(None) };
-        let token = self.remote(state, &key.0, settings)?.token;
+        let (project, _) = key;
+        let token = self.remote(state, project, settings)?.token;
         let digest = Digest::of(&encode(&(kind, &settings.api, &settings.url, &token)));
 
         let mut forges = self.forges.lock().unwrap_or_else(PoisonError::into_inner);

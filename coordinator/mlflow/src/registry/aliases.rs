@@ -1,4 +1,4 @@
-//! The calls on aliases, and on the stages that they replaced in MLflow.
+//! The calls on aliases, and on MLflow's older model stages (`Staging`, `Production`), which are stored as aliases.
 
 use axum::extract::State;
 use runyard_requests::grpc_status::refused;
@@ -33,7 +33,7 @@ fn is_reserved(alias: &str) -> bool {
 }
 
 /// Points each alias to its version, or removes it. If `catalog` shows that one may not move, none does.
-/// Returns `false` if the release policy skipped a stage's move, which is no error.
+/// Returns `false` if the release policy skipped a move that a pipeline stage requested, which is no error.
 async fn move_aliases(
     ctx: &MlflowContext,
     caller: &MlflowCaller,
@@ -67,9 +67,12 @@ async fn move_aliases(
     }
 
     for command in commands {
-        let reply =
-            propose_idempotent(&ctx.replicated, None, command).await.map_err(with_remedy)?;
-        if reply == CommandReply::Done {
+        let idempotency_key = None;
+        let reply = propose_idempotent(&ctx.replicated, idempotency_key, command)
+            .await
+            .map_err(with_remedy)?;
+        let was_skipped = reply == CommandReply::Done;
+        if was_skipped {
             return Ok(false);
         }
     }
@@ -93,6 +96,7 @@ pub(super) async fn get(
     let model = catalog.model(fields.text("name")?)?;
     let alias = alias_name(fields.text("alias")?)?;
 
+    // A version is outdated if a newer run had already registered one.
     let newest = || model.versions().find(|version| !version.stored.outdated);
     let number = match model.alias(alias.as_str()) {
         None if alias.as_str() == LATEST => newest().map(|version| version.stored.number),

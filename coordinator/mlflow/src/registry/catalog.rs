@@ -168,7 +168,8 @@ impl<'a> RegisteredModel<'a> {
         self.aliases().find(|(name, _)| *name == alias).map(|(_, number)| number)
     }
 
-    /// Returns the newest version in each stage, newest first.
+    /// Returns the newest version in each MLflow stage, newest first. An outdated version, which was
+    /// registered after a newer run's, counts only if it has a stage.
     pub(super) fn latest_versions(&'a self) -> Vec<RegisteredVersion<'a>> {
         let mut seen = BTreeSet::new();
         let current = self

@@ -164,6 +164,7 @@ pub(super) async fn delete(
 
     let tracking = ctx.tracking.project(&caller.project);
     let document = details::model_document(&model.id);
+    // Returning `None` deletes the document.
     details::update::<ModelDetails>(&tracking, &document, |_| Ok(None)).await?;
     empty_reply()
 }

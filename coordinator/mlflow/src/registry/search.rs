@@ -16,6 +16,9 @@ use crate::error::{MlflowError, MlflowResult};
 use crate::request::MlflowRequest;
 use crate::response::reply;
 
+const ASCENDING: bool = true;
+const DESCENDING: bool = false;
+
 const MODEL_SCHEMA: SearchSchema = SearchSchema {
     text_attributes: &["name"],
     number_attributes: &["creation_timestamp", "last_updated_timestamp"],
@@ -81,7 +84,7 @@ pub(super) async fn models(
     run(catalog, &request, &MODEL_SCHEMA, |catalog, query, page| {
         let mut models = catalog.models();
         models.retain(|model| query.matches(|field| model_field(model, field)));
-        let page = page.select(query.then_by("name", true).sort(&models, model_field))?;
+        let page = page.select(query.then_by("name", ASCENDING).sort(&models, model_field))?;
         let items = Vec::from_iter(page.items.into_iter().map(RegisteredModel::to_json));
         Ok(json!({ "registered_models": items, "next_page_token": page.next_token }))
     })
@@ -96,7 +99,7 @@ pub(super) async fn versions(
     let catalog = ModelCatalog::load(&ctx, &caller).await?;
     run(catalog, &request, &VERSION_SCHEMA, |catalog, mut query, page| {
         if query.order.is_empty() {
-            query = query.then_by("last_updated_timestamp", false);
+            query = query.then_by("last_updated_timestamp", DESCENDING);
         }
 
         let models = catalog.models();
@@ -104,7 +107,7 @@ pub(super) async fn versions(
         let matching = Vec::from_iter(
             versions.filter(|version| query.matches(|field| version_field(version, field))),
         );
-        let page = page.select(query.then_by("name", true).sort(&matching, version_field))?;
+        let page = page.select(query.then_by("name", ASCENDING).sort(&matching, version_field))?;
         let items = Vec::from_iter(page.items.into_iter().map(RegisteredVersion::to_json));
         Ok(json!({ "model_versions": items, "next_page_token": page.next_token }))
     })

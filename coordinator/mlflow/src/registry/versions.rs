@@ -17,7 +17,7 @@ use crate::error::{MlflowError, MlflowResult};
 use crate::request::MlflowRequest;
 use crate::response::{empty_reply, reply};
 
-/// Registers the files at `source`. As with `runyard models add`, the content of the latest version gives that version again,
+/// Registers the files at `source`. As with `runyard models add`, files that equal the latest version's return that version,
 /// so a client's retry adds nothing.
 pub(super) async fn create(
     State(ctx): State<MlflowContext>,
@@ -120,7 +120,8 @@ async fn change(
         notes,
         principal: caller.user_name().to_owned(),
     });
-    propose_idempotent(&ctx.replicated, None, command).await?;
+    let idempotency_key = None;
+    propose_idempotent(&ctx.replicated, idempotency_key, command).await?;
     Ok(())
 }
 

@@ -48,14 +48,14 @@ impl BucketAuditCopy {
         Ok(listing.filter_map(|file| Some((files::parse_name(&file.name)?, file.size))).collect())
     }
 
-    /// Like [`files::read`].
+    /// Passes each record of the days in `times_ms` to `visit`, until it returns `false`.
     pub(super) fn read(
         &self,
         times_ms: RangeInclusive<u64>,
         mut visit: impl FnMut(AuditRecord) -> bool,
     ) -> io::Result<()> {
         let days = files::day(*times_ms.start())..=files::day(*times_ms.end());
-        for file_id in self.sizes()?.keys().filter(|file_id| days.contains(&file_id.0)) {
+        for file_id in self.sizes()?.keys().filter(|(day, _)| days.contains(day)) {
             let data = self.files.get(&self.key(file_id)).map_err(io::Error::other)?;
             let disappeared = || io::Error::other(format!("{} has disappeared", self.key(file_id)));
             if !files::read_lines(&*data.ok_or_else(disappeared)?, &mut visit)? {
@@ -65,12 +65,13 @@ impl BucketAuditCopy {
         Ok(())
     }
 
-    /// Applies the retention limits to every coordinator's copy, also if it no longer exists.
-    fn apply_retention(&self, next: &AuditFileId) -> io::Result<()> {
+    /// Applies the retention limits to the copies of all coordinators, including removed ones.
+    fn apply_retention(&self, current_file: &AuditFileId) -> io::Result<()> {
         for peer in self.files.list_dirs(FOLDER).map_err(io::Error::other)? {
             let copy = Self { files: self.files.clone(), dir: format!("{FOLDER}/{peer}") };
             let sizes: Vec<_> = copy.sizes()?.into_iter().collect();
-            for expired in files::files_to_delete(&sizes, next, FOLDER_BYTES_MAX).0 {
+            let (expired_files, _) = files::files_to_delete(&sizes, current_file, FOLDER_BYTES_MAX);
+            for expired in expired_files {
                 self.files.delete(&copy.key(expired)).map_err(io::Error::other)?;
             }
         }

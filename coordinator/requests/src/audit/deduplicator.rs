@@ -40,7 +40,8 @@ impl DedupKey {
     fn for_record(record: &AuditRecord) -> Self {
         let AuditRecord { user, address, call, project, result, .. } = record.clone();
         let mut key = Self { user, address, call, project, result, ..Self::default() };
-        if key.is_change() || key.result == "left" {
+        let has_client_disconnected = key.result == "left";
+        if key.is_change() || has_client_disconnected {
             key.subject.clone_from(&record.subject);
         }
         if key.is_change() {

@@ -103,8 +103,11 @@ impl AuditFileWriter {
     ) -> std::io::Result<(AuditFileId, File, u64)> {
         fs_err::create_dir_all(&self.dir)?;
         let existing = list(&self.dir)?;
-        let last_number =
-            existing.iter().filter(|file_id| file_id.0 == today).map(|file_id| file_id.1).max();
+        let last_number = existing
+            .iter()
+            .filter(|(file_day, _)| *file_day == today)
+            .map(|(_, number)| *number)
+            .max();
         let mut file_id = (today, last_number.unwrap_or(0));
         if last_number.is_some()
             && fs_err::metadata(path(&self.dir, &file_id))?.len() + needed_bytes > FILE_BYTES_MAX
@@ -144,12 +147,12 @@ impl AuditFileWriter {
 }
 
 /// Deletes the oldest of the `existing` files in `dir` if they have expired or the total exceeds
-/// `bytes_max`. Never deletes `next`, the file being written. Returns whether any was deleted
+/// `bytes_max`. Never deletes `current_file`, the file being written. Returns whether any was deleted
 /// because of the size limit.
 pub(super) fn apply_retention(
     dir: &Path,
     existing: &[AuditFileId],
-    next: &AuditFileId,
+    current_file: &AuditFileId,
     bytes_max: u64,
 ) -> bool {
     let size_of_file = |file_id: &AuditFileId| {
@@ -157,7 +160,7 @@ pub(super) fn apply_retention(
     };
     let sizes: Vec<_> =
         existing.iter().map(|file_id| (file_id.clone(), size_of_file(file_id))).collect();
-    let (to_delete, is_full) = files_to_delete(&sizes, next, bytes_max);
+    let (to_delete, is_full) = files_to_delete(&sizes, current_file, bytes_max);
 
     for file_id in to_delete {
         // A failed deletion must not block writing.
@@ -168,10 +171,11 @@ pub(super) fn apply_retention(
     is_full
 }
 
-/// Chooses the files that [`apply_retention`] deletes, given their sizes.
+/// Chooses the files that [`apply_retention`] deletes, given their sizes. Also returns whether any
+/// was chosen because of the size limit.
 pub(super) fn files_to_delete<'a>(
     sizes: &'a [(AuditFileId, u64)],
-    next: &AuditFileId,
+    current_file: &AuditFileId,
     bytes_max: u64,
 ) -> (Vec<&'a AuditFileId>, bool) {
     let oldest_retained_day = day(wall_ms().saturating_sub(RETENTION.as_millis() as u64));
@@ -180,7 +184,7 @@ pub(super) fn files_to_delete<'a>(
     let mut is_full = false;
 
     for (file_id, bytes) in
-        sizes.iter().filter(|(file_id, _)| file_id != next).take(DELETIONS_PER_ROTATION_MAX)
+        sizes.iter().filter(|(file_id, _)| file_id != current_file).take(DELETIONS_PER_ROTATION_MAX)
     {
         let exceeds_limit = total > bytes_max;
         if file_id.0 >= oldest_retained_day && !exceeds_limit {

@@ -54,7 +54,7 @@ impl AuditLocation {
         }
     }
 
-    /// Like [`super::read`]. Blocks.
+    /// Passes each record that matches `query` to `visit`, until it returns `false`. Blocks.
     pub(super) fn read(
         &self,
         query: &AuditQuery,
@@ -151,7 +151,9 @@ impl AuditLogMirror {
     fn catch_up(&mut self) -> std::io::Result<()> {
         // If the store is not mounted, copying would create a local directory that no reader finds
         // and that obstructs the mount.
-        if !self.target_dir.ancestors().nth(2).is_some_and(is_marked) {
+        let store_dir = self.target_dir.ancestors().nth(2);
+        let is_store_mounted = store_dir.is_some_and(is_marked);
+        if !is_store_mounted {
             let message = "the blob directory is missing; is it mounted?";
             return Err(std::io::Error::new(std::io::ErrorKind::NotFound, message));
         }
@@ -234,12 +236,12 @@ impl AuditLogMirror {
 
     /// Applies the retention limits when a new file starts. Covers every coordinator's mirror,
     /// including those of coordinators that no longer exist.
-    fn apply_retention_to_mirrors(&self, next: &AuditFileId) {
+    fn apply_retention_to_mirrors(&self, current_file: &AuditFileId) {
         let mirrors = self.target_dir.parent().and_then(|folder| fs_err::read_dir(folder).ok());
         for folder in mirrors.into_iter().flatten().flatten() {
             let folder = folder.path();
             if let Ok(file_ids) = list(&folder) {
-                apply_retention(&folder, &file_ids, next, FOLDER_BYTES_MAX);
+                apply_retention(&folder, &file_ids, current_file, FOLDER_BYTES_MAX);
             }
         }
     }

@@ -87,6 +87,7 @@ fn to_entry(record: AuditRecord, peer: u64) -> AuditEntry {
         request,
         times,
         peer,
+        // Set only in the placeholder for a coordinator whose entries are unavailable.
         missing: false,
     }
 }

@@ -170,8 +170,8 @@ pub fn require_project_role(
     AuthzContext { token: principal.token.clone(), role: Some(role), scope }.authorize(state)
 }
 
-/// Checks that the caller may add a version to a dataset. That takes the operator role if the version
-/// starts a run with more rights than a submitter has.
+/// Checks that the caller may add a version to a dataset. That requires the operator role if the
+/// version triggers a run with more rights than a submitter has.
 pub fn authorize_dataset_version(
     state: &State,
     principal: &Principal,
@@ -210,7 +210,7 @@ pub fn authorize_pipeline_run(
     })
 }
 
-/// Describes the first stage that takes the operator role, because it deploys or moves an alias.
+/// Describes the first stage that requires the operator role, because it deploys or moves an alias.
 pub fn operator_action(pipeline: &Pipeline) -> Option<String> {
     pipeline.stages.iter().find_map(|stage| match &stage.kind {
         StageKind::Deploy(deploy) => Some(format!("stage {} deploys {}", stage.name, deploy.name)),

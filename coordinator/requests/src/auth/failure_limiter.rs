@@ -1,5 +1,5 @@
 //! Rate-limits failed authentication: an address that sends many invalid tokens is blocked for a
-//! while (A42).
+//! while (A42 in `docs/reference/faults.md`).
 //!
 //! Tokens are too long to guess. The limiter reduces the cost of such attempts to an address
 //! lookup, and logs the address. Tokens that previously succeeded from a blocked address still

@@ -1,5 +1,5 @@
 //! Verifies join tokens, and raises an alarm when a used, expired or revoked one is presented
-//! (A18).
+//! (A18 in `docs/reference/faults.md`).
 //!
 //! Only a caller who has the token's secret triggers an alarm. A wrong guess is rejected and leaves
 //! no event.

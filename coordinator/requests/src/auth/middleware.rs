@@ -28,6 +28,9 @@ use crate::audit::pending_record::{AuditOutcome, PendingAuditRecord};
 use crate::rpc_policy::{CallerKind, ROUTES, RPCS, RequiredRole, RoleScope, RpcPolicy, find};
 use crate::{admission, http_error};
 
+/// The protobuf field number of the project in every request with [`RoleScope::Project`].
+const PROJECT_FIELD: u32 = 1;
+
 /// Marks the response of an HTTP route that made a gRPC request, which has its own audit record.
 #[derive(Debug, Clone, Copy)]
 pub struct AuditedAsRpc;
@@ -268,7 +271,8 @@ async fn authorize_rpc_user(
         }
         scope = match required.scope {
             RoleScope::Project => {
-                AuthzScope::Project(parse_project(request_peek::string_field(&message, 1)?)?)
+                let project = request_peek::string_field(&message, PROJECT_FIELD)?;
+                AuthzScope::Project(parse_project(project)?)
             }
             RoleScope::ProjectOrAll(field) => match request_peek::string_field(&message, field)? {
                 "" => AuthzScope::AllProjects,

@@ -147,7 +147,9 @@ pub(super) fn field(
     let mut last_value = None;
     while !message.is_empty() {
         let key = varint(&mut message)?;
-        let value = match key & 7 {
+        let (field_number, wire_type) = (key >> 3, key & 7);
+        // The wire types are varint (0), 64-bit (1), length-delimited (2) and 32-bit (5).
+        let value = match wire_type {
             0 => ProtoFieldValue::Number(varint(&mut message)?),
             1 => skip(&mut message, 8)?,
             2 => {
@@ -160,7 +162,7 @@ pub(super) fn field(
             // Protobuf groups are obsolete and not used in this protocol.
             _ => return Err(decode_error()),
         };
-        if key >> 3 == u64::from(number) {
+        if field_number == u64::from(number) {
             last_value = Some(value);
         }
     }

@@ -19,7 +19,7 @@ pub(super) struct LogLine {
 pub(super) struct LineAssembler {
     bytes_max: usize,
     text: Vec<u8>,
-    /// The time and the stream of the record in which `text` began.
+    /// The `at_ms` and `stderr` of the record in which `text` began.
     origin: Option<(u64, bool)>,
     /// The length of the line so far, including what was overwritten.
     length: u64,
@@ -27,7 +27,7 @@ pub(super) struct LineAssembler {
     omitted: u64,
     /// The bytes that never reached the log.
     dropped: u64,
-    is_after_return: bool,
+    is_after_carriage_return: bool,
 }
 
 /// Marks the place where a log lacks output, because of a quota or a lost disk.
@@ -48,13 +48,13 @@ impl LineAssembler {
         let mut visible = &data[..end];
         if visible.contains(&b'\r') {
             visible = visible.rsplit(|byte| *byte == b'\r').next().unwrap_or_default();
-            self.is_after_return = true;
+            self.is_after_carriage_return = true;
         }
-        if self.is_after_return && !visible.is_empty() {
+        if self.is_after_carriage_return && !visible.is_empty() {
             self.text.clear();
             self.origin = None;
             self.omitted = 0;
-            self.is_after_return = false;
+            self.is_after_carriage_return = false;
         }
 
         self.origin.get_or_insert((record.at_ms, record.stderr));
@@ -62,7 +62,7 @@ impl LineAssembler {
         let (fitting, excess) = visible.split_at(capacity.min(visible.len()));
         self.text.extend_from_slice(fitting);
         self.omitted = self.omitted.saturating_add(excess.len() as u64);
-        self.is_after_return |= end < data.len();
+        self.is_after_carriage_return |= end < data.len();
     }
 
     /// Records bytes of this line that the reader passed over.

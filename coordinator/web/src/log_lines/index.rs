@@ -126,7 +126,8 @@ impl<'a> LogIndex<'a> {
     ) -> Result<(), Status> {
         let mut scan = LineScan { from, number: 0, line: LineAssembler::new(line_bytes_max) };
         for (index, (extent, data)) in self.segments.iter().enumerate() {
-            if scan.skips(*extent, self.segments.get(index + 1).map(|next| next.0.newlines)) {
+            let next_newlines = self.segments.get(index + 1).map(|(next, _)| next.newlines);
+            if scan.try_skip(*extent, next_newlines) {
                 continue;
             }
 
@@ -134,7 +135,8 @@ impl<'a> LogIndex<'a> {
             let blocks: Vec<_> = segment.block_extents().collect();
             for (index, (offsets, newlines)) in blocks.iter().enumerate() {
                 let extent = LogExtent { bytes: offsets.end - offsets.start, newlines: *newlines };
-                if scan.skips(extent, blocks.get(index + 1).map(|next| next.1)) {
+                let next_newlines = blocks.get(index + 1).map(|(_, newlines)| *newlines);
+                if scan.try_skip(extent, next_newlines) {
                     continue;
                 }
                 for record in segment.records_from(offsets.start) {
@@ -177,7 +179,7 @@ struct LineScan {
 impl LineScan {
     /// Passes over `extent` if it need not be read: if it lies before the wanted lines, or in the
     /// middle of an overlong line. Such a line's end is read, for the last state of a progress bar.
-    fn skips(&mut self, extent: LogExtent, next_newlines: Option<u64>) -> bool {
+    fn try_skip(&mut self, extent: LogExtent, next_newlines: Option<u64>) -> bool {
         let last_line = self.number.saturating_add(extent.newlines);
         if last_line < self.from {
             self.number = last_line;
@@ -208,6 +210,7 @@ impl LineScan {
         }
 
         if record.cut_bytes > 0 && self.number >= self.from {
+            // Adds no text, but gives a line that is still empty the record's time and stream.
             self.line.push(&[], record);
             self.line.note_dropped(record.cut_bytes);
         }

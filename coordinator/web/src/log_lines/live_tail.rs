@@ -1,5 +1,6 @@
 //! Caches the unsealed ends of the logs that are being viewed, so that each request fetches only new
-//! output from the agent. A tail is held as segments, compressed and indexed like the sealed part.
+//! output from the agent. The rest of a log is sealed: finalized as segments in the blob store. A tail
+//! is held as segments too, compressed and indexed in the same way.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -135,6 +136,7 @@ fn append(writer: &mut SegmentWriter, record: LogRecord) -> Result<(), Status> {
         writer.push(&record).map(|()| writer.end()).map_err(corrupt_segment)
     };
 
-    let overlap = (push(Bytes::new(), offset)? - offset).min(data.len() as u64);
+    let end_after_gap = push(Bytes::new(), offset)?;
+    let overlap = (end_after_gap - offset).min(data.len() as u64);
     push(data.slice(overlap as usize..), data_end.saturating_add(cut_bytes)).map(drop)
 }

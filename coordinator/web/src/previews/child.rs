@@ -13,6 +13,9 @@ use serde_json::{Value, json};
 
 use super::job::{ANSWER_BYTES_MAX, ChildMessage, PreviewFailure, PreviewJob, TableJob};
 
+/// `EX_IOERR` of `sysexits.h`.
+const EXIT_IO_ERROR: i32 = 74;
+
 /// Entry point of a preview's child process. Returns the exit code.
 pub fn preview_child_main() -> i32 {
     let restrict = |job: &PreviewJob| {
@@ -20,7 +23,7 @@ pub fn preview_child_main() -> i32 {
     };
     match serve(io::stdin(), io::stdout(), restrict) {
         Ok(()) => 0,
-        Err(_) => 74,
+        Err(_) => EXIT_IO_ERROR,
     }
 }
 

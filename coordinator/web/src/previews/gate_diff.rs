@@ -24,6 +24,7 @@ const LIMIT_MAX: usize = 1_000;
 pub(crate) struct DiffQuery {
     pub(super) project: String,
     check: Option<String>,
+    /// Whether to compare with the gate's anchor, a fixed reference version, instead of the champion.
     anchor: bool,
     limit: Option<usize>,
 }
@@ -96,8 +97,8 @@ impl GateDiffJob {
     ) -> Result<Value, PreviewFailure> {
         let candidate_table = self.read(store, &self.candidate)?;
         let baseline_table = self.read(store, &self.baseline)?;
-        let baseline = &self.baseline.0;
-        let candidate = &self.candidate.0;
+        let (baseline, _) = &self.baseline;
+        let (candidate, _) = &self.candidate;
         let role = &self.role;
 
         let checks: Vec<&CheckSpec> = self.checks.iter().collect();

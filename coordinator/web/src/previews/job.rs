@@ -27,6 +27,8 @@ pub(super) enum PreviewJob {
 pub(super) struct TableJob {
     pub(super) path: String,
     pub(super) size: u64,
+    /// The levels of chunk lists between `id` and the file's data.
+    #[serde(rename = "depth")]
     pub(super) depth: u8,
     pub(super) id: Digest,
 }
