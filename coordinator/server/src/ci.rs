@@ -50,7 +50,8 @@ impl CiHost for ServerHost {
         git: Git,
     ) -> Result<SubmitRun, Status> {
         let submission = validate(&self.ctx, request, BlobRequirement::Stored, pins)?;
-        Ok(submission.into_command(idempotency, git, false, 0))
+        let (no_cache, priority) = (false, 0);
+        Ok(submission.into_command(idempotency, git, no_cache, priority))
     }
 
     fn validate_repeated_run(
@@ -60,7 +61,8 @@ impl CiHost for ServerHost {
         idempotency: IdempotencyKey,
     ) -> Result<SubmitRun, Status> {
         let submission = check_pinned(&self.ctx, request, BlobRequirement::Stored, pins)?;
-        Ok(submission.into_command(idempotency, Git::default(), false, 0))
+        let (no_cache, priority) = (false, 0);
+        Ok(submission.into_command(idempotency, Git::default(), no_cache, priority))
     }
 
     async fn check_earlier_sweeps(&self, run: &SubmitRun) -> Result<(), Status> {

@@ -73,7 +73,7 @@ pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cance
     drop(task::spawn("backups", tracker.track_future(backups)));
 }
 
-/// Wakes the controllers when the blob store has what one of them could not wait for.
+/// Wakes the controllers when the blob store has fetched data in the background that a pass needed.
 async fn wake_after_prefetches(ctx: ControllerContext, stop: CancellationToken) {
     let mut pending = ctx.store.watch_pending();
     while let Some(Ok(())) = stop.run_until_cancelled(pending.changed()).await {
@@ -103,7 +103,8 @@ async fn run(
         reports.mark_unchanged();
         let started_at = tokio::time::Instant::now();
 
-        // A pass may make blobs roots, such as a cache hit, a gate's record or an archive segment.
+        // Protect from garbage collection the blobs that the pass may start to reference, such as a
+        // cached result, a gate's record or an archive segment.
         let guard = ctx.store.guard();
         let pass = tokio::select! {
             // Cancel-safe: the next leader repeats the pass, and a cancelled pass leaves only what

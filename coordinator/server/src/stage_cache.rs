@@ -1,5 +1,4 @@
-//! The stage cache: results of earlier tasks by content key, stored as action objects in the blob
-//! store.
+//! The stage cache: results of earlier tasks by content key, kept in the blob store.
 
 use std::sync::Arc;
 
@@ -51,7 +50,7 @@ pub(crate) fn entries(
     project: &ProjectName,
 ) -> Result<Vec<StageCacheEntry>, StoreError> {
     let objects = store.list_actions(project)?;
-    // Other action objects, such as a sweep's points, refer to no blobs.
+    // The cache also holds other objects, such as a sweep's trials. They refer to no blobs.
     Ok(objects
         .into_iter()
         .filter_map(|(_, bytes)| decode("a cached result", &bytes).ok())
@@ -59,7 +58,7 @@ pub(crate) fn entries(
 }
 
 /// Returns the cached result for `key`, if all of its outputs are still in the store. To restore
-/// it, the caller must already hold a [guard](BlobStore::guard).
+/// it, the caller must already hold a [guard](BlobStore::guard_against_collection).
 pub(crate) fn find(
     store: &BlobStore,
     project: &ProjectName,

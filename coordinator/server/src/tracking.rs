@@ -29,7 +29,7 @@ pub(crate) fn open(replicated: &ReplicatedState, store: &Arc<BlobStore>) -> Trac
     TrackingStore::new(Arc::clone(store), Arc::new(host))
 }
 
-/// Commits the buffered points before this coordinator gives up its leadership.
+/// Commits the buffered metric points before this coordinator gives up its leadership.
 pub(crate) async fn prepare_hand_over(tracking: &TrackingStore) {
     if tokio::time::timeout(COMMIT_TIMEOUT, tracking.suspend_buffering(HAND_OVER_TIMEOUT))
         .await
@@ -40,7 +40,7 @@ pub(crate) async fn prepare_hand_over(tracking: &TrackingStore) {
 }
 
 /// Removes the data of deleted pipeline runs, and what clients deleted at least `keep_deleted` ago.
-/// After a failure, the next collection tries again.
+/// After a failure, the next garbage collection tries again.
 pub(crate) async fn purge(tracking: &TrackingStore, project: &ProjectName, keep_deleted: Duration) {
     match tracking.project(project).purge(keep_deleted).await {
         Ok(0) => {}

@@ -42,9 +42,9 @@ impl<T> PendingCallbacks<T> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         // The ticket is unguessable, so that an agent can only respond to requests that were sent
         // to it.
-        let name = format!("{number}-{}", ulid::Ulid::generate());
-        self.with_senders(|senders| drop(senders.insert(name.clone(), Some(sender))));
-        PendingCallback { id: name, parts, tickets: self }
+        let ticket_id = format!("{number}-{}", ulid::Ulid::generate());
+        self.with_senders(|senders| drop(senders.insert(ticket_id.clone(), Some(sender))));
+        PendingCallback { id: ticket_id, parts, tickets: self }
     }
 
     /// Opens a ticket and sends `request` with it to the node's agent. Returns `None` if the agent

@@ -155,8 +155,9 @@ pub(super) async fn is_path_blocked(
     address: &str,
 ) -> bool {
     for _ in 0..planner::FAILURES_TO_BLOCK {
-        if probe_path(ctx, from, to, address, 0).await.is_none_or(|report| report.failed.is_empty())
-        {
+        let payload_bytes = 0;
+        let report = probe_path(ctx, from, to, address, payload_bytes).await;
+        if report.is_none_or(|report| report.failed.is_empty()) {
             return false;
         }
     }
@@ -164,6 +165,9 @@ pub(super) async fn is_path_blocked(
 }
 
 /// Has one agent listen and the other connect to it. Returns `None` if the probe is inconclusive.
+///
+/// The protocol calls a network path a "way". A check with port 0 asks the agent to listen, and to
+/// report the port.
 async fn probe_path(
     ctx: &ConnectivityContext,
     from: &NodeName,

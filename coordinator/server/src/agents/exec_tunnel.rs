@@ -5,7 +5,7 @@ use runyard_proto::v1::WorkerInput;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-/// Both directions of the stream with which an agent claimed a ticket.
+/// Both directions of the `Enter` stream, which an agent opens when a client asks for a tunnel.
 #[derive(Debug)]
 pub(crate) struct AgentStream {
     /// The agent's first message.

@@ -1,5 +1,5 @@
 //! Collects the stacks of stalled attempts, probes the links between their nodes, and proposes the
-//! diagnosis. A new leader starts over with those that are not recorded yet.
+//! diagnosis. A new leader repeats any diagnosis that is not recorded yet.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -61,9 +61,9 @@ pub(crate) fn has_only_progress_updates(report: &Report) -> bool {
     let is_progress = |worker: &WorkerReport| {
         let progress_phases =
             [Phase::Preparing as i32, Phase::Running as i32, Phase::Publishing as i32];
-        progress_phases.contains(&worker.phase)
-            && worker.wedged.is_empty()
-            && worker.struck.is_empty()
+        let has_unkillable_processes = !worker.wedged.is_empty();
+        let has_device_fault = !worker.struck.is_empty();
+        progress_phases.contains(&worker.phase) && !has_unkillable_processes && !has_device_fault
     };
     report.revisions.is_empty() && report.workers.iter().all(is_progress)
 }
@@ -186,7 +186,7 @@ pub(crate) async fn ingest_workers(
     node: &NodeName,
     reports: Vec<WorkerReport>,
 ) -> Result<(), Status> {
-    // Outputs and checkpoints must survive from their check until they are committed.
+    // Garbage collection must spare outputs and checkpoints from their check until their commit.
     let _guard = ctx.store.guard();
     // The liveness monitor applies a report again if the store could not answer at once.
     let IngestedReports { commands, finished, reusable } = ctx

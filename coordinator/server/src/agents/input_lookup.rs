@@ -210,16 +210,16 @@ impl FingerprintLookups {
                 Some(lookup) if !abandoned.is_cancelled() => lookup.status = status.clone(),
                 _ => return,
             }
-            if !matches!(key.1, FingerprintSubject::Image(_)) {
+            let ((project, run, _), resolved_subject) = key;
+            if !matches!(resolved_subject, FingerprintSubject::Image(_)) {
                 return;
             }
 
             // The run's other stages must get the same image, even if the tag moves in the
             // meantime.
-            let ((project, run, _), image) = key;
             for (((lookup_project, lookup_run, _), subject), lookup) in lookups.iter_mut() {
                 let is_same_run = lookup_project == project && lookup_run == run;
-                if subject == image && is_same_run && !lookup.is_assigned {
+                if subject == resolved_subject && is_same_run && !lookup.is_assigned {
                     lookup.status = status.clone();
                     lookup.is_assigned = true;
                 }

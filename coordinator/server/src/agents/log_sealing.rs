@@ -1,4 +1,5 @@
-//! Seals segments of workers' logs and metrics.
+//! Seals segments of workers' logs and metrics: appends an uploaded segment to the manifest, and
+//! commits the new end offset.
 
 use std::ops::ControlFlow;
 

@@ -1,9 +1,10 @@
 //! Closes logs whose remainder is lost because the agent no longer has it or the node was removed.
 //! They are sealed as they are, with a marker for the gap.
 //!
-//! A hello lists every worker for which the agent has any data. If a finished worker's log is
-//! incomplete in the store and the hello omits the worker, the rest is on no disk: its directory
-//! was wiped, or expired after a day. Without this module the log would stay `sealing` forever.
+//! The hello message that opens a session lists every worker for which the agent has any data.
+//! If a finished worker's log is incomplete in the store and the hello omits the worker, the rest is
+//! on no disk: its directory was wiped, or expired after a day. Without this module the log would
+//! stay `sealing` forever.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

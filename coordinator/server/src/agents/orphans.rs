@@ -1,4 +1,4 @@
-//! Proposes changes to a node's list of orphaned workers.
+//! Proposes changes to a node's list of orphans: running workers that the coordinator does not know.
 
 use runyard_leader::reports::orphans::orphans_update;
 use runyard_requests::grpc_status::status;

@@ -1,4 +1,4 @@
-//! Pushes each node's desired set to its agent.
+//! Pushes each node's desired set, which lists what the node should be running, to its agent.
 
 use std::time::Duration;
 

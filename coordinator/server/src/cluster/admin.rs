@@ -334,7 +334,8 @@ pub(crate) async fn remove(
             // Marking the only voter as removed causes a learner to be promoted.
             ctx.replicated.propose(command).await.map_err(status)?;
         } else {
-            transfer_leadership(ctx, &format!("{peer:016x}"), "")?;
+            let any_successor = "";
+            transfer_leadership(ctx, &format!("{peer:016x}"), any_successor)?;
         }
         return Err(Status::unavailable(
             "another coordinator must become the leader before this one can be removed; try again",

@@ -50,7 +50,7 @@ pub(crate) struct BlobMigration {
     /// Cancelling this stops the coordinator.
     stop: CancellationToken,
     started_at: Instant,
-    /// The number of the move that filled the store in use.
+    /// The sequence number of the migration that filled the store in use; 0 if none is recorded.
     store_number: u64,
     progress: Mutex<Option<MigrationProgress>>,
     /// Why this coordinator cannot follow a committed move.
@@ -67,9 +67,9 @@ struct MigrationProgress {
 }
 
 impl BlobMigration {
-    pub(crate) fn new(home: PathBuf, peer_listen: SocketAddr, stop: CancellationToken) -> Self {
+    pub(crate) fn new(data_dir: PathBuf, peer_listen: SocketAddr, stop: CancellationToken) -> Self {
         Self {
-            data_dir: home,
+            data_dir,
             peer_listen,
             stop,
             started_at: Instant::now(),

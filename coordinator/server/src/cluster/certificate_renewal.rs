@@ -104,6 +104,7 @@ impl ListenerCertificate {
         if let CertificateSubject::Peer(transport) = &self.subject {
             transport.set_identity(identity);
             if self.status.trusted.iter().any(|pin| !status.trusted.contains(pin)) {
+                // Roaming clients are those that can use another coordinator, which includes all peers.
                 self.listener.close_roaming_connections();
             }
         }

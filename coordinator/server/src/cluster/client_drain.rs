@@ -22,8 +22,8 @@ const DRAIN_DELAY: Duration = Duration::from_secs(3);
 /// recovered.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Admits multi-endpoint clients only while a leader is reachable, and until this peer has left the
-/// cluster.
+/// Admits roaming clients, which know several coordinators, only while a leader is reachable, and
+/// until this peer has left the cluster.
 ///
 /// Knowing the leader is not enough. A peer whose clock is off by years still hears the leader on
 /// existing connections, but cannot open new ones, because every certificate looks expired or not

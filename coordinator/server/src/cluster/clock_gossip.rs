@@ -59,9 +59,11 @@ impl ClockGossipReceiver {
     pub(super) fn record_readings(&self, peer: u64, envelope: &Envelope) {
         let clocks = self.replicated.clocks();
         let now = clocks.now();
-        let mut has_changed = clocks.record(peer, envelope.wall_ms, true, now);
+        let is_direct = true;
+        let mut has_changed = clocks.record(peer, envelope.wall_ms, is_direct, now);
         for relayed in &envelope.clocks {
-            has_changed |= clocks.record(relayed.peer, relayed.wall_ms, false, now);
+            let is_direct = false;
+            has_changed |= clocks.record(relayed.peer, relayed.wall_ms, is_direct, now);
         }
         if has_changed {
             self.abstain_if_skewed();

@@ -1,4 +1,5 @@
-//! Keeps the leader's collections from listing their roots while any coordinator stores a backup.
+//! Makes the leader's garbage collection wait while any coordinator stores a backup. It would
+//! otherwise miss that backup when it lists the blobs to keep.
 
 use std::time::Duration;
 
@@ -59,7 +60,8 @@ impl CollectionHold {
         let term = ctx.replicated.status().term;
         let _guard = ctx.store.hold_collection().await;
 
-        // A move first stops writing and then waits for the holds, so check in the opposite order.
+        // A blob store migration first stops writing, then waits for all holds. Checking after the hold
+        // is taken ensures that either the migration waits for it, or this check fails.
         if ctx.store.is_writer() {
             Ok(Self { term, grantor: HoldGrantor::Local { _guard } })
         } else {

@@ -46,10 +46,12 @@ pub(crate) async fn run(ctx: ClusterContext, transport: PeerTransport, stop: Can
             changed = changes.wait_for(|index| *index > checked_index) => if changed.is_err() { return },
         }
 
-        let halt = |peer, index| Command::HaltPeer(HaltPeer { peer, index });
+        let halt_command = |peer, index| Command::HaltPeer(HaltPeer { peer, index });
         let has_other_voters = ctx.replicated.status().members.voters.len() > 1;
         // A check is pointless until all peers support the `HaltPeer` command.
-        if !has_other_voters || ctx.replicated.local_view().state.admits(&halt(0, 0)).is_err() {
+        if !has_other_voters
+            || ctx.replicated.local_view().state.admits(&halt_command(0, 0)).is_err()
+        {
             checked_index = ctx.replicated.local_view().index;
             continue;
         }
@@ -62,7 +64,7 @@ pub(crate) async fn run(ctx: ClusterContext, transport: PeerTransport, stop: Can
         match result {
             Ok(Some((index, verdict))) => {
                 checked_index = index;
-                apply_verdict(&ctx, index, verdict, halt).await;
+                apply_verdict(&ctx, index, verdict, halt_command).await;
             }
             Ok(None) => {}
             Err(error) => tracing::debug!(%error, "state consistency check skipped"),
@@ -143,7 +145,7 @@ async fn apply_verdict(
     ctx: &ClusterContext,
     index: u64,
     verdict: ConsistencyVerdict,
-    halt: impl Fn(u64, u64) -> Command,
+    halt_command: impl Fn(u64, u64) -> Command,
 ) {
     match verdict {
         ConsistencyVerdict::Equal => {}
@@ -162,7 +164,7 @@ async fn apply_verdict(
                     index,
                     "coordinator state diverged from the majority; halting it"
                 );
-                if let Err(error) = ctx.replicated.propose(halt(peer, index)).await {
+                if let Err(error) = ctx.replicated.propose(halt_command(peer, index)).await {
                     tracing::warn!(%error, "failed to halt coordinator; will retry when the divergence is next detected");
                 }
             }

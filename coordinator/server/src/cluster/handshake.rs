@@ -84,6 +84,8 @@ impl LocalPeer {
 
     /// Validates a hello received with the certificate of peer `certified`. `before` is that peer's
     /// last known progress. Returns the progress to record.
+    ///
+    /// A peer opens two streams, each with a hello: the first for heartbeats, the second for log entries.
     pub(super) fn validate_hello(
         &self,
         hello: &Envelope,
@@ -136,12 +138,12 @@ impl LocalPeer {
             // Do not record the hello's index: entries that are durable but uncommitted may still
             // be truncated.
             before => {
-                let kept_index = before.map_or(0, |before| before.committed_index);
+                let committed_index = before.map_or(0, |before| before.committed_index);
                 // The second stream's hello may arrive first, with a higher term than the first
                 // stream's.
                 let term =
                     if hello.is_second { before.map_or(0, |before| before.term) } else { now.term };
-                Ok(PeerProgress { committed_index: kept_index, term, ..now })
+                Ok(PeerProgress { committed_index, term, ..now })
             }
         }
     }

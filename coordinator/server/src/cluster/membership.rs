@@ -98,7 +98,8 @@ pub(crate) async fn set_allow_two_voters(
         expected_revision: settings.revision,
         principal: principal.to_owned(),
     };
-    let command = with_key(&ctx.replicated, None, Command::SetSettings(command))?;
+    let idempotency_key = None;
+    let command = with_key(&ctx.replicated, idempotency_key, Command::SetSettings(command))?;
     ctx.replicated.propose(command).await.map(drop).map_err(status)
 }
 

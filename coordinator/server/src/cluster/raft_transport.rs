@@ -137,12 +137,14 @@ impl PeerTransport {
     /// Never call this from consensus's own threads or within its steps: dropping the last handle
     /// waits for them, and would deadlock.
     pub(super) fn consensus(&self) -> Option<Arc<ConsensusHandle>> {
-        self.0.consensus.get()?.1.upgrade()
+        let (_, handle) = self.0.consensus.get()?;
+        handle.upgrade()
     }
 
     /// Returns the sender for Raft input; `None` before consensus has started.
     pub(super) fn raft_input(&self) -> Option<&RaftInputSender> {
-        Some(&self.0.consensus.get()?.0)
+        let (input_sender, _) = self.0.consensus.get()?;
+        Some(input_sender)
     }
 
     /// Waits for consensus to start and returns the sender for Raft input. Returns `None` if it
@@ -382,8 +384,8 @@ impl PeerTransport {
 
     /// Reports `peer` as unreachable, so that Raft retransmits messages that may have been lost.
     pub(super) fn report_unreachable(&self, peer: u64) {
-        if let Some(inlet) = self.raft_input() {
-            inlet.report_unreachable(PeerId(peer));
+        if let Some(input_sender) = self.raft_input() {
+            input_sender.report_unreachable(PeerId(peer));
         }
     }
 }

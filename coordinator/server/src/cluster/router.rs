@@ -124,7 +124,8 @@ impl LeaderRouter {
     pub(crate) fn set_route(&self, route: RequestRoute) {
         tracing::info!(seat = ?route, "request routing changed");
         let previous = self.route.swap(Arc::new((route, CancellationToken::new())));
-        previous.1.cancel();
+        let (_, route_ended) = &*previous;
+        route_ended.cancel();
     }
 
     /// Returns the service for both the client port and the peer port, on which forwarded requests

@@ -140,7 +140,8 @@ impl Peer for PeerService {
         let hello =
             envelopes.message().await?.ok_or_else(|| refuse(&PeerHandshakeError::NoHello))?;
         self.accept_hello(&hello, peer).map_err(|error| refuse(&error))?;
-        if !hello.is_second {
+        let is_heartbeat_stream = !hello.is_second;
+        if is_heartbeat_stream {
             // The peer's earlier responses may have been lost with its previous stream, so have
             // Raft retransmit.
             self.transport.report_unreachable(peer);
@@ -160,8 +161,9 @@ impl Peer for PeerService {
                 return Err(refuse(&PeerHandshakeError::Removed { peer }));
             }
 
-            if !hello.is_second {
-                self.transport.peer_progress().advance_index(peer, envelope.kept_index);
+            if is_heartbeat_stream {
+                let committed_index = envelope.kept_index;
+                self.transport.peer_progress().advance_index(peer, committed_index);
                 self.clock_gossip.record_readings(peer, &envelope);
                 self.transport.peer_health().record(peer, &envelope, Instant::now());
             }

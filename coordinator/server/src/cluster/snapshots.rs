@@ -185,6 +185,7 @@ pub(super) async fn report_when_stalled(transport: PeerTransport, peer: u64) {
 
     if let Some(raft_input) = transport.raft_input() {
         // This has no effect if the snapshot was already installed.
-        raft_input.report_snapshot_delivery(PeerId(peer), false);
+        let has_arrived = false;
+        raft_input.report_snapshot_delivery(PeerId(peer), has_arrived);
     }
 }

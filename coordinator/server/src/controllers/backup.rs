@@ -130,7 +130,7 @@ async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
     let (store, cluster) = (Arc::clone(&ctx.store), Arc::clone(&ctx.identity));
     let created = blocking(move || {
         let _hold = hold;
-        // The last step of a move would miss the backup.
+        // This fails during the last copy round of a blob store migration, which would miss the backup.
         store.check_caught_up().map_err(std::io::Error::other)?;
         create_scheduled(&store, &cluster, &view, due)
     })

@@ -151,10 +151,10 @@ async fn advance(
                     return Ok(Requeue::OnChange);
                 }
                 Ok(result) => decision_command(ctx, &view.state, run, gate, key, result).await?,
-                Err(reason) => fail(key, Cause::Error, reason),
+                Err(reason) => fail_command(key, Cause::Error, reason),
             }
         }
-        Err(reason) => fail(key, Cause::Failure, reason),
+        Err(reason) => fail_command(key, Cause::Failure, reason),
     };
 
     match ctx.replicated.propose(command).await {
@@ -166,7 +166,7 @@ async fn advance(
     Ok(Requeue::OnChange)
 }
 
-fn fail(task: &TaskKey, cause: Cause, reason: String) -> Command {
+fn fail_command(task: &TaskKey, cause: Cause, reason: String) -> Command {
     Command::FailTask(FailTask { task: task.clone(), cause, reason })
 }
 
@@ -178,7 +178,7 @@ fn gate_of<'a>(state: &'a State, task: &Task) -> Option<(&'a Run, &'a Gate)> {
     }
 }
 
-/// Returns the gate's champion and anchor, if it names them.
+/// Returns the gate's champion and its anchor, a second baseline model, if it names them.
 fn baselines(gate: &Gate) -> [Option<&ModelRef>; 2] {
     let against = gate.against.as_ref();
     let anchor = against.and_then(|against| against.anchor.as_ref());
@@ -213,7 +213,7 @@ async fn decision_command(
             promote.changed_servers = changed.ok_or_else(store_unavailable)?;
             Some(promote)
         }
-        Err(reason) => return Ok(fail(key, Cause::Failure, reason)),
+        Err(reason) => return Ok(fail_command(key, Cause::Failure, reason)),
     };
 
     let read_sources = || gate_sources(&*ctx.store, state, run, run.stage_of(key)?);

@@ -198,7 +198,8 @@ fn resolutions(
             let resolution = match decision {
                 Ok(ResolveDecision::Resolved(resolution)) => resolution,
                 Ok(ResolveDecision::Runs(resolution, components)) => {
-                    // Other runs' cache misses and plans must not be compared with a fork's inputs, or with old ones.
+                    // Later runs and plans explain cache misses from this history, so keep out the
+                    // inputs of forks and of reproductions of old runs.
                     if !run.policy.is_fork() && run.policy.reproduces.is_none() {
                         history.set(ctx, &task.key, &components);
                     }
@@ -264,13 +265,13 @@ fn decide(
 
     // Fingerprint mounts even if this run bypasses the cache, because later runs may reuse its
     // result.
-    let verified = mounts::fingerprints(&inputs);
+    let verified_fingerprints = mounts::fingerprints(&inputs);
     let mut fingerprint_status = if stage.cache {
         mounts.fill(ctx, history, state, task, &mut inputs)
     } else {
         FingerprintStatus::Unknown(String::new())
     };
-    mounts::check_still_as_verified(&verified, &inputs)?;
+    mounts::check_still_as_verified(&verified_fingerprints, &inputs)?;
 
     if let Some(image) = &stage.image {
         let (input, image_status) = images::resolve(ctx, history, mounts, state, run, task, image)

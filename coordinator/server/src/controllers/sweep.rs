@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 
 use super::context::ControllerContext;
 
-/// How often a running sweep is checked without a change, for its budget and its trials' rungs.
+/// How often a running sweep is checked without a change, for its budget and for early stopping.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
@@ -159,7 +159,7 @@ impl ProjectSweepStore {
         }
     }
 
-    /// Stores a sweep's trials, unless they are only the first of those that are stored.
+    /// Caches a sweep's trials, unless the cache has a longer list that starts with the same points.
     fn remember(&self, state: &State, task: &Task) {
         let Some((key, trials)) = trials_to_remember(state, task) else { return };
         let stored_trials = self.remembered(&key);
@@ -170,9 +170,10 @@ impl ProjectSweepStore {
         }
 
         // A failure only makes the next identical sweep sample new points.
-        let packed = zstd::encode_all(encode(&trials).as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL);
+        let compressed =
+            zstd::encode_all(encode(&trials).as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL);
         if let Ok(Err(error)) =
-            packed.map(|bytes| self.store.put_action(&self.project, &key, &bytes))
+            compressed.map(|bytes| self.store.put_action(&self.project, &key, &bytes))
         {
             tracing::warn!(sweep = %task.key, %error, "failed to cache the sweep's trials");
         }
@@ -200,9 +201,9 @@ impl SweepStore for ProjectSweepStore {
 
     fn remembered(&self, key: &Digest) -> Vec<RememberedTrial> {
         // A new leader may not have all entries yet.
-        let packed =
+        let compressed =
             self.store.check_caught_up().ok().and(self.store.get_action(&self.project, key));
-        let bytes = packed.and_then(|packed| zstd::decode_all(&packed[..]).ok());
+        let bytes = compressed.and_then(|compressed| zstd::decode_all(&compressed[..]).ok());
         bytes.and_then(|bytes| decode("a sweep's trials", &bytes).ok()).unwrap_or_default()
     }
 }

@@ -101,12 +101,13 @@ impl DiskMonitor {
                 None => self.bucket.get_or_init(new_health).watch(&store).await,
             }
         };
+        let wal_dir_exists: fn(&Path) -> bool = |_| true;
 
         tokio::select! {
             // Cancel-safe: a hung poll is simply abandoned.
             () = stop.cancelled() => {}
             _ = futures::future::join(
-                poll_disk(&self.log, wal_dir, |_| true),
+                poll_disk(&self.log, wal_dir, wal_dir_exists),
                 poll_blobs,
             ) => {}
         }

@@ -1,4 +1,4 @@
-//! One root of the blob store, and what keeps it.
+//! One garbage collection root of the blob store, and what keeps it.
 
 use std::fmt;
 

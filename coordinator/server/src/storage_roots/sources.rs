@@ -1,4 +1,4 @@
-//! Lists a project's roots from all their sources.
+//! Lists a project's garbage collection roots from all their sources.
 
 use std::collections::HashSet;
 
@@ -45,7 +45,7 @@ impl<'a> RootSources<'a> {
         Ok(Self { state, store, backups })
     }
 
-    /// Visits the roots of `project`, once per keeper.
+    /// Visits the roots of `project`. A root is visited once for each [`RootKeeper`] that keeps it.
     ///
     /// # Errors
     /// Fails if a root may have been left out.
@@ -119,7 +119,7 @@ impl<'a> RootSources<'a> {
     }
 
     /// Visits the roots in the archive, and in the older versions of it that backups have. They share
-    /// most segments, so each record is read once and judged for all that may have it.
+    /// most segments, so each record is read once and checked against every version's retention rules.
     fn visit_archives(
         &self,
         rules: &RetentionRules,

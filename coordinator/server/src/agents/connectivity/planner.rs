@@ -76,11 +76,13 @@ impl PathProbeResult {
             best_bandwidth: 0,
         };
         let mut result = Self { probed_at, ..previous.unwrap_or(initial) };
-        let Some(WayReport { failed, bytes_per_second, .. }) = report else { return result };
+        let Some(WayReport { failed: failure, bytes_per_second, .. }) = report else {
+            return result;
+        };
 
-        if !failed.is_empty() {
+        if !failure.is_empty() {
             result.failures = Some(result.failures.unwrap_or(0).saturating_add(1));
-            result.last_failure = truncate_with_ellipsis(&failed, FAILURE_BYTES_MAX);
+            result.last_failure = truncate_with_ellipsis(&failure, FAILURE_BYTES_MAX);
             return result;
         }
 
@@ -282,7 +284,8 @@ fn choose_exclusions(
     loop {
         let mut counts: BTreeMap<(&str, &NodeName), (u32, u32)> = BTreeMap::new();
         for &(path, _) in &blocked {
-            counts.entry((path.network.as_str(), &path.from)).or_default().0 += 1;
+            let (total, _) = counts.entry((path.network.as_str(), &path.from)).or_default();
+            *total += 1;
             let (total, inbound) = counts.entry((path.network.as_str(), &path.to)).or_default();
             *total += 1;
             *inbound += 1;

@@ -270,7 +270,8 @@ async fn look_up_on_node(
             let lookup = git::request(ctx, subject, node).await.map_err(|status| {
                 failure(status.message().to_owned(), status.code() == tonic::Code::Unavailable)
             })?;
-            lookup_request.project = subject.run.0.to_string();
+            let (project, _) = &subject.run;
+            lookup_request.project = project.to_string();
             lookup_request.git = Some(lookup);
         }
     }

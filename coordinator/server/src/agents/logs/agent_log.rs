@@ -20,8 +20,10 @@ pub(crate) async fn follow_agent_log(
     loop {
         match ctx.soft_state.session(node).filter(|session| !session.sender.is_closed()) {
             Some(session) => {
+                // `system` selects the agent's own log instead of a worker's.
                 let request = TailRequest { system: true, follow, ..Default::default() };
-                if !read_live(ctx, &session.sender, request, &mut cursor, || false).await {
+                let is_log_complete = || false;
+                if !read_live(ctx, &session.sender, request, &mut cursor, is_log_complete).await {
                     return Ok(false);
                 }
                 if !follow {

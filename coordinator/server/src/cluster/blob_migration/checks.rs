@@ -1,4 +1,5 @@
-//! Checks, while the coordinators are still serving, that they can use the target of a move.
+//! Checks, while the coordinators are still serving, that they can use the target of a blob store
+//! migration (a "move").
 
 use std::path::Path;
 use std::time::Duration;
@@ -93,7 +94,8 @@ pub(super) async fn check_locally(
 
 /// Probes `target` and marks it as the target of a move. Idempotent. Blocks.
 pub(super) fn claim(ctx: &ClusterContext, target: &BlobLocation) -> Result<StoreFiles, String> {
-    let setup = ctx.blob_migration.setup(&ctx.identity.id, 0);
+    let move_number = 0;
+    let setup = ctx.blob_migration.setup(&ctx.identity.id, move_number);
     let claimed = connect(target)
         .and_then(|target| setup.claim(ctx.store.location(), &target).map(|()| target));
     claimed.map_err(|error| error_chain(&error))
@@ -145,7 +147,8 @@ pub(crate) async fn answer_check(
         let ctx = ctx.clone();
         let check = run_step("check the new blob store", move || {
             let location = parse_location(target.as_ref()).map_err(|error| error_chain(&error))?;
-            let setup = ctx.blob_migration.setup(&ctx.identity.id, 0);
+            let move_number = 0;
+            let setup = ctx.blob_migration.setup(&ctx.identity.id, move_number);
             connect(&location)
                 .and_then(|files| setup.check_claimed(&files))
                 .map_err(|error| error_chain(&error))

@@ -1,4 +1,4 @@
-//! The leader's part of a move: copies the blobs, and switches to the copy.
+//! The leader's part of a blob store migration (a "move"): copies the blobs, and switches to the copy.
 
 use std::time::Duration;
 
@@ -56,8 +56,9 @@ impl MoveAttempt {
                 .await?;
         check_peers(&self.ctx, Some(&self.target)).await?;
 
+        let is_source_in_use = true;
         for _ in 0..ROUNDS_MAX {
-            if self.copy(&target_files, true).await? < REMAINDER_BYTES_MAX {
+            if self.copy(&target_files, is_source_in_use).await? < REMAINDER_BYTES_MAX {
                 break;
             }
         }
@@ -128,21 +129,22 @@ impl MoveAttempt {
             tracing::warn!(why = %reason, "the newest entries of the stage cache are not moved");
         }
 
-        // The coordinator restarts after this, so points must not wait in memory meanwhile.
+        // The coordinator restarts after this, so MLflow metric points must not be buffered meanwhile.
         self.ctx.tracking.close().await;
         // An unacknowledged upload may still land in the old store and be missed by the copy, so
-        // nothing may be reported as present from now on. Resigning does not lift this for a later
-        // term.
+        // no blob may be reported as present from now on. A store that is catching up reports none.
+        // Use the next term, because resigning ends the catch-up of this one.
         store.begin_catching_up(self.term + 1);
         store.resign(self.term);
         tokio::time::timeout(BACKUP_WAIT_TIMEOUT, store.wait_for_holds())
             .await
             .map_err(|_| "timed out waiting for a backup that is being stored".to_owned())?;
 
-        let mut result = self.copy(target_files, false).await;
+        let is_source_in_use = false;
+        let mut result = self.copy(target_files, is_source_in_use).await;
         for _ in 1..LAST_ROUND_TRIES {
             if result.is_err() && self.is_current() {
-                result = self.copy(target_files, false).await;
+                result = self.copy(target_files, is_source_in_use).await;
             }
         }
         result?;

@@ -1,4 +1,5 @@
-//! Every coordinator's part of a move: restarts with the new store once the move is committed.
+//! Every coordinator's part of a blob store migration (a "move"): restarts with the new store once
+//! the move is committed.
 
 use std::sync::PoisonError;
 use std::time::Duration;

@@ -74,8 +74,8 @@ impl PeerTransport {
         }
 
         self.record_peer_exit(peer);
-        if let Some(inlet) = self.raft_input() {
-            inlet.report_peer_exited(PeerId(peer));
+        if let Some(input_sender) = self.raft_input() {
+            input_sender.report_peer_exited(PeerId(peer));
         }
     }
 
@@ -184,6 +184,7 @@ impl PeerTransport {
 
         let stopping = || Status::cancelled("the coordinator is stopping");
         let progress = PeerProgress::from(&self.consensus().ok_or_else(stopping)?.status());
+        // In the protocol, the heartbeat stream is the first, and the entries stream the second.
         let is_second = lane != RaftLane::Heartbeats;
         let mut hello = peer::Envelope { is_second, ..self.0.local_peer.hello(peer, progress) };
         if is_second {

@@ -1,4 +1,5 @@
-//! The replicated record of condemned packs: commits it, deletes the packs, and clears it.
+//! The replicated record of condemned packs, the pack files that garbage collection has decided to
+//! delete. This module commits the record, deletes the packs, and clears it.
 
 use std::sync::Arc;
 
@@ -44,7 +45,8 @@ pub(super) async fn delete(
     if packs.is_empty() {
         return Ok(());
     }
-    // A takeover in progress may have indexed these packs, and needs the record to drop them.
+    // A new leader that is still indexing the store may have indexed these packs, and needs the
+    // record to drop them.
     ctx.store.check_caught_up().map_err(grpc_status::store)?;
 
     let (store, name) = (Arc::clone(&ctx.store), project.clone());

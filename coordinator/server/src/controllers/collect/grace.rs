@@ -1,4 +1,5 @@
-//! Extends the grace period over the uploads of running attempts.
+//! Extends garbage collection's grace period, in which unreferenced blobs are spared, over the
+//! uploads of running attempts.
 //!
 //! An agent uploads outputs and checkpoints before it reports them. If they were collected in
 //! between, no committed data would be lost, but the stage would have to run again.

@@ -1,4 +1,4 @@
-//! Lets end-to-end tests stop a collection between two steps. Release builds never stop.
+//! Lets end-to-end tests pause a garbage collection between two steps. Release builds never pause.
 
 use std::path::PathBuf;
 use std::time::Duration;

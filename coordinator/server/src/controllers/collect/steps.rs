@@ -1,4 +1,6 @@
-//! Runs the steps of one collection in the order that makes it safe.
+//! Runs the steps of one garbage collection of the blob store, in the order that makes it safe.
+//!
+//! A request that adds a reference to a blob holds a guard, which protects the blob until then.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -94,7 +96,8 @@ pub(super) async fn run(
             // another entity without a check.
             let current_roots = state_roots(&state, &name);
             for (digest, shape) in current_roots.difference(&marked_roots) {
-                collection.mark(*digest, *shape, false).map_err(collect_error_status)?;
+                let is_required = false;
+                collection.mark(*digest, *shape, is_required).map_err(collect_error_status)?;
             }
             Ok((current_roots, collection.evict().map_err(collect_error_status)?))
         })

@@ -1,6 +1,6 @@
-//! Finds the results of a champion or an anchor. Unless stored results are allowed, these come from
-//! reference tasks, which repeat the run's own evaluation with that model, or restore it from the
-//! cache.
+//! Finds the results of a model that a gate compares with: the champion, or the anchor, which is a
+//! second baseline. Unless stored results are allowed, these come from reference tasks, which repeat
+//! the run's own evaluation with that model, or restore it from the cache.
 
 use std::collections::BTreeMap;
 

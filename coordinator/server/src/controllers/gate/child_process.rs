@@ -26,6 +26,8 @@ const MEMORY_BYTES_MAX: u64 = 4 << 30;
 const CPU_SECONDS_MAX: u64 = 240;
 /// Maximum size of the child's stderr in a reason, in bytes.
 const STDERR_BYTES_MAX: usize = 1 << 10;
+/// The child's exit code if it cannot write its answer: `EX_IOERR` of `sysexits.h`.
+const IO_ERROR_EXIT_CODE: i32 = 74;
 
 const LESS_WORK_HINT: &str = "use fewer rows, checks or slices, or remove a bootstrap `method`";
 const LESS_DATA_HINT: &str = "write fewer rows, or leave out columns that no check uses";
@@ -121,7 +123,7 @@ pub fn gate_child_main() -> i32 {
     let mut stdout = std::io::stdout();
     match stdout.write_all(&answer).and_then(|()| stdout.flush()) {
         Ok(()) => 0,
-        Err(_) => 74,
+        Err(_) => IO_ERROR_EXIT_CODE,
     }
 }
 

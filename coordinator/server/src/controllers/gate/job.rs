@@ -31,7 +31,7 @@ pub(super) struct GateJob {
     pub(super) set_uses: u32,
 }
 
-/// The champion or the anchor.
+/// A model that the candidate is compared with: the champion, or a second baseline, the anchor.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum JobBaseline {
     Nothing,

@@ -1,4 +1,4 @@
-//! Works out a gate's next step: wait, evaluate the champion or the anchor, or judge.
+//! Works out a gate's next step: wait, evaluate a baseline model (the champion or the anchor), or judge.
 
 use runyard_blobs::BlobStore;
 use runyard_leader::resolve::model_root;

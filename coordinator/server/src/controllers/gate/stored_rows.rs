@@ -1,5 +1,5 @@
-//! Loads the rows with which a champion or an anchor passed its own gate, for gates with
-//! `stored: allow`. The evaluation may have changed since.
+//! Loads the rows with which a baseline model (the champion or the anchor) passed its own gate, for
+//! gates with `stored: allow`. The evaluation may have changed since.
 
 use std::sync::Arc;
 

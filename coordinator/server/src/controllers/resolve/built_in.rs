@@ -34,7 +34,7 @@ impl BuiltInResolver {
         &mut self,
         ctx: &ControllerContext,
         history: &mut CacheKeyHistory,
-        mounts: MountPolicy,
+        mount_policy: MountPolicy,
         (state, run, stage, task): WaitingTask<'_>,
         preparation: &Preparation,
     ) -> Result<Option<Resolution>, ResolveFailure> {
@@ -48,7 +48,7 @@ impl BuiltInResolver {
             };
 
         let step = preparation.step;
-        let is_plan = mounts == MountPolicy::AssumeUnchanged;
+        let is_plan = mount_policy == MountPolicy::AssumeUnchanged;
         let asks_source = matches!(step, PreparationStep::Pin | PreparationStep::Verify);
         let is_stored = |result: &TaskResult| {
             let mut outputs = result.outputs.values();
@@ -95,7 +95,8 @@ impl BuiltInResolver {
 
         // The fingerprint tells the stages that use a mount whether it is still what was verified.
         if step == PreparationStep::Verify
-            && mounts.fill(ctx, history, state, task, &mut inputs) == FingerprintStatus::InProgress
+            && mount_policy.fill(ctx, history, state, task, &mut inputs)
+                == FingerprintStatus::InProgress
         {
             return Ok(None);
         }

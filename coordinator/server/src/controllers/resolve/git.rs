@@ -52,7 +52,8 @@ impl<'f> GitResolver<'f> {
         history: &mut CacheKeyHistory,
         waiting @ (_, run, stage, task): WaitingTask<'_>,
     ) -> Result<GitInputs, ResolveFailure> {
-        // A reference task waits under its own stage name.
+        // Take the stage name from the task's key: a task that a gate added to evaluate its baseline
+        // waits under another name than `stage.name`.
         let (Parent::Stage { stage: name, .. }, true) = (&task.key.parent, are_pinned(run, stage))
         else {
             return Ok((Vec::new(), FingerprintStatus::Known));

@@ -19,7 +19,7 @@ use crate::controllers::context::ControllerContext;
 pub(super) fn resolve(
     ctx: &ControllerContext,
     history: &mut CacheKeyHistory,
-    mounts: MountPolicy,
+    mount_policy: MountPolicy,
     state: &State,
     run: &Run,
     task: &Task,
@@ -34,7 +34,7 @@ pub(super) fn resolve(
         return Ok((resolved.clone(), FingerprintStatus::Known));
     }
 
-    if mounts == MountPolicy::AssumeUnchanged {
+    if mount_policy == MountPolicy::AssumeUnchanged {
         let previous =
             history.get(ctx, &task.key).and_then(|previous| content_key::image(&previous));
         let previous = previous.filter(|previous| {

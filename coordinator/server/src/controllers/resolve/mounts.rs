@@ -66,9 +66,15 @@ impl MountPolicy {
         let paths: Vec<String> = inputs.iter().filter_map(path).collect();
 
         for input in inputs {
-            let ResolvedSource::Mount { path, digest, .. } = &input.source else { continue };
+            let ResolvedSource::Mount { path, digest: hashes_contents, .. } = &input.source else {
+                continue;
+            };
             let project = task.key.project.clone();
-            let mount = FingerprintSubject::Mount { project, path: path.clone(), content: *digest };
+            let mount = FingerprintSubject::Mount {
+                project,
+                path: path.clone(),
+                content: *hashes_contents,
+            };
             let lookup = match self {
                 Self::AskAgent => current_fingerprint(ctx, state, task, &mount, &paths),
                 Self::AssumeUnchanged => previous_fingerprint(ctx, history, task, input),
@@ -104,8 +110,8 @@ impl MountPolicy {
     }
 }
 
-/// Returns the fingerprint of each input that has one. Before [`MountPolicy::fill`], these are the
-/// in-place dataset versions, as they were when the run verified them.
+/// Returns the fingerprint of each input that has one. Before [`MountPolicy::fill_fingerprints`], only
+/// dataset versions that are mounted in place have one, from when the run verified them.
 pub(super) fn fingerprints(inputs: &[ResolvedInput]) -> Vec<Option<Digest>> {
     let fingerprint_of = |input: &ResolvedInput| match input.source {
         ResolvedSource::Mount { fingerprint: found, .. } => found,

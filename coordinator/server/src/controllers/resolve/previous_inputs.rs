@@ -56,7 +56,8 @@ impl CacheKeyHistory {
             object.rebase(components);
         }
         *is_dirty = true;
-        object.set(store_location(task).1, components);
+        let (_, index) = store_location(task);
+        object.set(index, components);
     }
 
     /// Writes the changes to the store. A failure only loses the explanation of a later cache miss.
@@ -64,17 +65,18 @@ impl CacheKeyHistory {
         for ((project, key), (object, _)) in
             self.objects.into_iter().filter(|(_, (_, is_dirty))| *is_dirty)
         {
-            if let Err(error) = ctx.store.put_action(&project, &key, &pack(&object)) {
+            if let Err(error) = ctx.store.put_action(&project, &key, &encode_compressed(&object)) {
                 tracing::debug!(%project, %error, "failed to store cache key inputs");
             }
         }
     }
 
     fn load(&mut self, ctx: &ControllerContext, task: &TaskKey) -> &mut (StoredKeyInputs, bool) {
-        let key = (task.project.clone(), store_location(task).0);
+        let (object_key, _) = store_location(task);
+        let key = (task.project.clone(), object_key);
         self.objects.entry(key).or_insert_with_key(|(project, key)| {
             let bytes = ctx.store.get_action(project, key);
-            let object = bytes.and_then(|bytes| unpack(&bytes));
+            let object = bytes.and_then(|bytes| decode_compressed(&bytes));
             (object.unwrap_or_default(), false)
         })
     }
@@ -113,13 +115,13 @@ impl StoredKeyInputs {
 }
 
 /// Encodes and compresses an object. Long file lists would exceed the size limit uncompressed.
-fn pack(object: &StoredKeyInputs) -> Vec<u8> {
+fn encode_compressed(object: &StoredKeyInputs) -> Vec<u8> {
     let plain = encode(object);
     zstd::encode_all(plain.as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL).unwrap_or(plain)
 }
 
-/// Decodes what [`pack`] wrote, or the uncompressed format of earlier versions.
-fn unpack(bytes: &[u8]) -> Option<StoredKeyInputs> {
+/// Decodes what [`encode_compressed`] wrote, or the uncompressed format of earlier versions.
+fn decode_compressed(bytes: &[u8]) -> Option<StoredKeyInputs> {
     let plain = if bytes.starts_with(&zstd::zstd_safe::MAGICNUMBER.to_le_bytes()) {
         Cow::Owned(zstd::decode_all(bytes).ok()?)
     } else {
@@ -168,8 +170,10 @@ mod tests {
             let mut kept = StoredKeyInputs::default();
             kept.rebase(&before.to_stored_form());
             kept.set(0, &before.to_stored_form());
-            store.put_action(&project, &key, &pack(&kept)).expect("it is not too large");
-            let read = unpack(&store.get_action(&project, &key).expect("it is there"));
+            store
+                .put_action(&project, &key, &encode_compressed(&kept))
+                .expect("it is not too large");
+            let read = decode_compressed(&store.get_action(&project, &key).expect("it is there"));
             let read = read.expect("it reads").get(0).expect("the task ran");
             assert_eq!(before.describe_changes_since(&read), Vec::<String>::new());
             let mut now = before.clone();
@@ -182,7 +186,7 @@ mod tests {
     fn legacy_uncompressed_key_inputs_are_readable() {
         let mut kept = StoredKeyInputs::default();
         kept.rebase(&repository(3));
-        assert_eq!(unpack(&encode(&kept)), Some(kept));
+        assert_eq!(decode_compressed(&encode(&kept)), Some(kept));
     }
 
     fn components(pairs: &[(&str, &str)]) -> CacheKeyInputs {
