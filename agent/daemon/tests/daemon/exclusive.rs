@@ -1,5 +1,5 @@
 //! Tests of exclusive stages on their node: they start and keep running only while the cluster
-//! renews their lease (RELIABILITY F22).
+//! renews their lease (F22).
 
 use std::time::{Duration, Instant};
 

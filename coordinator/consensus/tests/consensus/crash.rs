@@ -1,4 +1,4 @@
-//! Exhaustive tests of power failures and I/O errors on the simulated disk (RELIABILITY F1-F4).
+//! Exhaustive tests of power failures and I/O errors on the simulated disk (F1-F4).
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Tests that an exclusive task never has two attempts that might both be running (RELIABILITY
+//! Tests that an exclusive task never has two attempts that might both be running (fault
 //! F22).
 
 use runyard_state::entity::Liveness;

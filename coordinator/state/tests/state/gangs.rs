@@ -1,4 +1,4 @@
-//! Tests that gangs run whole or not at all (RELIABILITY F43).
+//! Tests that gangs run whole or not at all (F43).
 
 use runyard_state::entity::Liveness;
 use runyard_state::{Command, SealChannel, SealSegment, WorkerStep};

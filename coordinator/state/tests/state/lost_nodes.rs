@@ -1,4 +1,4 @@
-//! Tests that an attempt on a lost node is kept until its replacement is placed (RELIABILITY F27).
+//! Tests that an attempt on a lost node is kept until its replacement is placed (F27).
 
 use runyard_state::entity::{Attempt, Liveness, WorkerPhase};
 use runyard_state::{Command, LoseAttempt, StopAttempt, WorkerStep};

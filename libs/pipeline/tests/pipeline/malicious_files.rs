@@ -1,4 +1,4 @@
-//! Tests that malicious files (RELIABILITY A1, A2, A3, A4, A6, A8, A9) are rejected with a source
+//! Tests that malicious files (A1, A2, A3, A4, A6, A8, A9) are rejected with a source
 //! location, before they consume significant resources.
 
 use std::fmt::Write as _;

@@ -4,207 +4,89 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-/// Returns the workspace crates that each crate may depend on.
-fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
-    BTreeMap::from([
-        ("runyard-types", &[] as &[&str]),
-        ("runyard-proto", &["runyard-types"]),
-        ("runyard-pipeline", &["runyard-types"]),
-        ("runyard-text", &[]),
-        ("runyard-evaluation", &["runyard-text", "runyard-types"]),
-        ("runyard-transport", &["runyard-proto", "runyard-types"]),
-        ("runyard-telemetry", &["runyard-proto"]),
-        ("runyard-s3", &[]),
-        ("runyard-remote", &["runyard-s3", "runyard-pipeline", "runyard-types"]),
-        ("runyard-tables", &["runyard-pipeline", "runyard-text"]),
-        ("runyard-blobs", &["runyard-s3", "runyard-transport", "runyard-proto", "runyard-types"]),
-        ("runyard-planted", &[]),
-        ("runyard-state", &["runyard-planted", "runyard-pipeline", "runyard-types"]),
-        ("runyard-scheduler", &["runyard-types"]),
-        ("runyard-tuning", &["runyard-pipeline", "runyard-types"]),
-        ("runyard-consensus", &["runyard-planted"]),
-        ("runyard-support", &["runyard-types"]),
-        ("runyard-git", &["runyard-transport"]),
-        ("runyard-forge", &[]),
-        ("runyard-encryption", &["runyard-types", "runyard-state", "runyard-pipeline"]),
-        (
-            "runyard-replication",
-            &[
-                "runyard-support",
-                "runyard-types",
-                "runyard-state",
-                "runyard-consensus",
-                "runyard-telemetry",
-            ],
-        ),
-        (
-            "runyard-datadir",
-            &[
-                "runyard-support",
-                "runyard-encryption",
-                "runyard-types",
-                "runyard-state",
-                "runyard-consensus",
-                "runyard-blobs",
-                "runyard-transport",
-            ],
-        ),
-        (
-            "runyard-pki",
-            &[
-                "runyard-support",
-                "runyard-encryption",
-                "runyard-datadir",
-                "runyard-proto",
-                "runyard-state",
-                "runyard-transport",
-            ],
-        ),
-        (
-            "runyard-backup",
-            &[
-                "runyard-support",
-                "runyard-encryption",
-                "runyard-replication",
-                "runyard-datadir",
-                "runyard-pki",
-                "runyard-types",
-                "runyard-proto",
-                "runyard-state",
-                "runyard-consensus",
-                "runyard-blobs",
-                "runyard-transport",
-            ],
-        ),
-        (
-            "runyard-history",
-            &[
-                "runyard-evaluation",
-                "runyard-support",
-                "runyard-replication",
-                "runyard-types",
-                "runyard-proto",
-                "runyard-state",
-                "runyard-pipeline",
-                "runyard-blobs",
-            ],
-        ),
-        (
-            "runyard-tracking",
-            &["runyard-support", "runyard-types", "runyard-blobs", "runyard-transport"],
-        ),
-        (
-            "runyard-leader",
-            &[
-                "runyard-support",
-                "runyard-encryption",
-                "runyard-replication",
-                "runyard-types",
-                "runyard-proto",
-                "runyard-state",
-                "runyard-scheduler",
-                "runyard-tuning",
-                "runyard-consensus",
-                "runyard-pipeline",
-                "runyard-remote",
-                "runyard-blobs",
-                "runyard-transport",
-            ],
-        ),
-        (
-            "runyard-server",
-            &[
-                "runyard-tables",
-                "runyard-remote",
-                "runyard-text",
-                "runyard-support",
-                "runyard-encryption",
-                "runyard-replication",
-                "runyard-datadir",
-                "runyard-pki",
-                "runyard-backup",
-                "runyard-history",
-                "runyard-tracking",
-                "runyard-leader",
-                "runyard-git",
-                "runyard-forge",
-                "runyard-state",
-                "runyard-scheduler",
-                "runyard-tuning",
-                "runyard-consensus",
-                "runyard-pipeline",
-                "runyard-evaluation",
-                "runyard-blobs",
-                "runyard-telemetry",
-                "runyard-transport",
-                "runyard-proto",
-                "runyard-types",
-            ],
-        ),
-        ("runyard-agent-core", &["runyard-planted", "runyard-proto", "runyard-types"]),
-        ("runyard-devices", &["runyard-types"]),
-        ("runyard-runtime", &["runyard-blobs", "runyard-types"]),
-        (
-            "runyard-gateway",
-            &["runyard-evaluation", "runyard-blobs", "runyard-transport", "runyard-types"],
-        ),
-        (
-            "runyard-daemon",
-            &[
-                "runyard-agent-core",
-                "runyard-devices",
-                "runyard-runtime",
-                "runyard-gateway",
-                "runyard-blobs",
-                "runyard-remote",
-                "runyard-tables",
-                "runyard-text",
-                "runyard-telemetry",
-                "runyard-transport",
-                "runyard-pipeline",
-                "runyard-evaluation",
-                "runyard-proto",
-                "runyard-types",
-            ],
-        ),
-        ("runyard-errors", &["runyard-transport", "runyard-proto"]),
-        ("runyard-output", &["runyard-text", "runyard-errors", "runyard-proto", "runyard-types"]),
-        ("runyard-devcluster", &["runyard-transport"]),
-        (
-            "runyard-client",
-            &[
-                "runyard-devcluster",
-                "runyard-output",
-                "runyard-errors",
-                "runyard-blobs",
-                "runyard-transport",
-                "runyard-proto",
-                "runyard-types",
-            ],
-        ),
-        ("runyard-init", &["runyard-output", "runyard-pipeline", "runyard-blobs", "runyard-types"]),
-        (
-            "runyard",
-            &[
-                "runyard-devcluster",
-                "runyard-init",
-                "runyard-client",
-                "runyard-remote",
-                "runyard-tables",
-                "runyard-output",
-                "runyard-errors",
-                "runyard-server",
-                "runyard-daemon",
-                "runyard-pipeline",
-                "runyard-evaluation",
-                "runyard-blobs",
-                "runyard-transport",
-                "runyard-proto",
-                "runyard-types",
-            ],
-        ),
-    ])
-}
+/// The workspace crates that each crate may depend on, without their prefix `runyard-`.
+const ALLOWED: &[(&str, &str)] = &[
+    ("runyard-types", ""),
+    ("runyard-proto", ""),
+    ("runyard-pipeline", "text types"),
+    ("runyard-evaluation", "text types"),
+    ("runyard-blobs", "proto s3 support transport types"),
+    ("runyard-telemetry", "proto"),
+    ("runyard-transport", "proto types"),
+    ("runyard-planted", ""),
+    ("runyard-text", ""),
+    ("runyard-s3", ""),
+    ("runyard-remote", "pipeline s3 transport"),
+    ("runyard-tables", "pipeline text"),
+    ("runyard-support", "types"),
+    ("runyard-state", "pipeline planted types"),
+    ("runyard-scheduler", "types"),
+    ("runyard-tuning", "pipeline types"),
+    ("runyard-consensus", "planted"),
+    ("runyard-encryption", "pipeline state types"),
+    ("runyard-replication", "consensus state support telemetry transport types"),
+    ("runyard-datadir", "blobs consensus encryption state support transport types"),
+    ("runyard-pki", "datadir encryption proto state support transport"),
+    (
+        "runyard-backup",
+        "blobs consensus datadir encryption pki proto replication state support transport types",
+    ),
+    (
+        "runyard-history",
+        "blobs evaluation pipeline proto replication search state support transport types",
+    ),
+    (
+        "runyard-leader",
+        "blobs consensus encryption pipeline proto remote replication scheduler state support \
+         transport tuning types",
+    ),
+    (
+        "runyard-server",
+        "backup blobs ci consensus datadir encryption evaluation forge git history leader \
+         mlflow pipeline pki proto replication requests scheduler state support telemetry \
+         tracking transport types web",
+    ),
+    ("runyard-git", "text transport"),
+    ("runyard-forge", ""),
+    ("runyard-tracking", "blobs search support transport types"),
+    ("runyard-search", ""),
+    (
+        "runyard-requests",
+        "blobs consensus datadir leader pipeline proto remote replication state support \
+         telemetry tracking transport types",
+    ),
+    ("runyard-ui", ""),
+    (
+        "runyard-web",
+        "blobs evaluation history pipeline pki proto replication requests state support tables \
+         text tracking transport types ui",
+    ),
+    ("runyard-mlflow", "blobs leader replication requests state support tracking transport types"),
+    (
+        "runyard-ci",
+        "blobs encryption forge git history leader pipeline pki proto replication requests \
+         state support text transport types",
+    ),
+    ("runyard-agent-core", "planted proto types"),
+    ("runyard-devices", "support types"),
+    ("runyard-runtime", "text types"),
+    ("runyard-gateway", "evaluation support transport types"),
+    (
+        "runyard-daemon",
+        "agent-core blobs devices evaluation gateway pipeline proto remote runtime support \
+         tables telemetry text transport types",
+    ),
+    (
+        "runyard",
+        "blobs client daemon devcluster errors evaluation init output pipeline proto remote \
+         server support tables text transport types",
+    ),
+    ("runyard-errors", "proto transport"),
+    ("runyard-output", "errors proto support text types"),
+    ("runyard-client", "blobs devcluster errors output proto support transport types"),
+    ("runyard-init", "blobs output pipeline text types"),
+    ("runyard-devcluster", "support transport"),
+];
 
 /// Crates that the pure crates must not depend on directly.
 const IMPURE: &[&str] = &[
@@ -228,6 +110,8 @@ const PURE: &[&str] = &[
     "runyard-evaluation",
     "runyard-state",
     "runyard-scheduler",
+    "runyard-search",
+    "runyard-text",
     "runyard-tuning",
 ];
 
@@ -322,8 +206,9 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 
 #[test]
 fn crate_dependencies_follow_the_allowed_layering() {
-    let allowed = allowed();
+    let allowed: BTreeMap<_, _> = ALLOWED.iter().copied().collect();
     let tests = [
+        "runyard-fake-coordinator",
         "runyard-fake-driver",
         "runyard-harness",
         "runyard-simulation",
@@ -340,13 +225,13 @@ fn crate_dependencies_follow_the_allowed_layering() {
             continue;
         }
         let Some(allowed) = allowed.get(name.as_str()) else {
-            wrong.push(format!("{name} is not in the table of rooms"));
+            wrong.push(format!("{name} is not in the table of layers"));
             continue;
         };
         for dependency in
             dependencies.iter().filter(|d| *d == "runyard" || d.starts_with("runyard-"))
         {
-            if !allowed.contains(&dependency.as_str()) {
+            if !allowed.split(' ').any(|name| dependency.strip_prefix("runyard-") == Some(name)) {
                 wrong.push(format!("{name} must not depend on {dependency}"));
             }
         }
